@@ -3,7 +3,7 @@
 //! When a worker sees a request that it does not handle (HTTP/2, a chunked body, or a path that is
 //! not a key), it hands over the socket and the bytes read so far. From then on `hyper` serves the
 //! connection on a dedicated thread with a tokio runtime. Key requests are re-encoded as plain
-//! HTTP/1.1 and executed in a [`RequestBatch`] like any other request ([`local_dispatch`]), so both
+//! HTTP/1.1 and executed in a [`RequestBatch`] like any other request ([`key_dispatch`]), so both
 //! paths behave the same by construction. [`routes`] handles the remaining requests.
 //!
 //! No code here holds a shard lock while it waits for a socket. The memory for request bodies
@@ -13,13 +13,11 @@
 //! [`RequestBatch`]: ringhold_node::dispatch::RequestBatch
 
 mod access;
-pub(crate) mod api;
-mod backup_pace;
+mod api;
 mod dashboard;
 mod idempotency;
-mod local_dispatch;
+mod key_dispatch;
 mod pipeline;
-pub(crate) mod problem;
 mod query;
 mod rdb_stream;
 mod request_body;
@@ -28,11 +26,9 @@ pub(crate) mod server;
 mod table;
 
 use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
-use std::task::Poll;
 use std::time::Duration;
 
 use access::Caller;
@@ -43,7 +39,6 @@ use hyper::{Request, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-pub use local_dispatch::{LocalDispatcher, RequestHandle, RequestOutput};
 use ringhold_server::worker::handover::HandedOver;
 use routes::State;
 use server::handover::open;
@@ -51,6 +46,9 @@ use server::idle_timeout::Activity;
 use server::unauthenticated::Unauthenticated;
 use tokio::sync::mpsc;
 
+use crate::admin::caching::train_dictionaries;
+use crate::admin::namespaces::follow_namespaces;
+use crate::local_dispatch::until;
 use crate::monitoring::Recorder;
 use ringhold_server::peer::mailbox::Mailbox;
 use ringhold_server::shared::Admission;
@@ -82,8 +80,8 @@ pub(crate) async fn serve(
         }
     }));
     drop(tokio::spawn(Arc::clone(&state.local).report_settled()));
-    drop(tokio::spawn(api::namespaces::follow_namespaces(Arc::clone(&state))));
-    drop(tokio::spawn(api::caching::train_dictionaries(Arc::clone(&state))));
+    drop(tokio::spawn(follow_namespaces(Arc::clone(&state.admin))));
+    drop(tokio::spawn(train_dictionaries(Arc::clone(&state.admin))));
     drop(tokio::spawn(api::health::follow_startup(Arc::clone(&state))));
     drop(tokio::spawn(Recorder::start(Arc::clone(&state.shared))));
     let builder = Arc::new(connection_builder());
@@ -160,16 +158,6 @@ async fn serve_connection(
     let served = builder.serve_connection(TokioIo::new(stream), service).into_owned();
     // Errors are ignored: the client violated the protocol or disconnected.
     until(pin!(watcher.watch(served)), until(exceeded, activity.timed_out(&state.shared))).await;
-}
-
-/// Runs `work`, or returns `None` if `limit` completes first.
-async fn until<F: Future>(mut work: Pin<&mut F>, limit: impl Future) -> Option<F::Output> {
-    let mut limit = pin!(limit);
-    poll_fn(|context| match work.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => limit.as_mut().poll(context).map(|_| None),
-    })
-    .await
 }
 
 fn connection_builder() -> Builder<TokioExecutor> {

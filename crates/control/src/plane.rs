@@ -6,10 +6,12 @@ use std::thread::JoinHandle;
 
 use ringhold_server::worker::handover::ControlQueue;
 
+use crate::admin::Admin;
 use crate::backups::transport::LocalTransport;
 use crate::backups::{flushes, scheduled};
 use crate::http::routes::State;
-use crate::http::{LocalDispatcher, serve};
+use crate::http::serve;
+use crate::local_dispatch::LocalDispatcher;
 use ringhold_server::peer::mailbox::Mailbox;
 use ringhold_server::shared::Shared;
 
@@ -44,10 +46,10 @@ impl ControlPlane {
             usize::try_from(shared.node.budget.process().spare() / 8).unwrap_or(usize::MAX);
         let bodies_len = bodies_len.clamp(BODIES_LEN_MIN, BODIES_LEN_MAX);
         let local = Arc::new(LocalDispatcher::new(shared));
-        let (thread_mailbox, state) =
-            (Arc::clone(&mailbox), Arc::new(State::new(Arc::clone(&local), bodies_len)));
-        let cluster =
-            LocalTransport { state: Arc::clone(&state), runtime: runtime.handle().clone() };
+        let admin = Arc::new(Admin::new(Arc::clone(&local)));
+        let state = Arc::new(State::new(Arc::clone(&admin), bodies_len));
+        let thread_mailbox = Arc::clone(&mailbox);
+        let cluster = LocalTransport { admin, runtime: runtime.handle().clone() };
         let writers = [scheduled::start(&cluster)?, flushes::start(&cluster)?];
         let thread = thread.spawn(move || {
             runtime.block_on(serve(state, receiver, thread_mailbox));

@@ -11,11 +11,11 @@ use ringhold_node::snapshot::flushes::{Durability, FlushSchedule, FlushStep, Flu
 use ringhold_types::id::{NamespaceId, NodeId};
 use tokio::time::timeout;
 
+use crate::admin::Admin;
+use crate::admin::cut::read_cut;
+use crate::admin::manifest::local_manifest;
+use crate::admin::problem::Problem;
 use crate::backups::transport::LocalTransport;
-use crate::http::api::cut::read_cut;
-use crate::http::api::manifest::local_manifest;
-use crate::http::problem::Problem;
-use crate::http::routes::State;
 use crate::persistence::BackupDir;
 use crate::persistence::backup::{BackupError, Manifest, Request, Response, Transport, name_of};
 
@@ -24,7 +24,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// Starts the thread if the node restores backups. It ends when the node drains its clients.
 pub(crate) fn start(cluster: &LocalTransport) -> io::Result<Option<JoinHandle<()>>> {
-    let (state, config) = (Arc::clone(&cluster.state), &cluster.state.shared.config);
+    let (admin, config) = (Arc::clone(&cluster.admin), &cluster.admin.shared.config);
     let Some(dir) = BackupDir::of(config).filter(|_| config.restores_backup) else {
         return Ok(None);
     };
@@ -34,27 +34,27 @@ pub(crate) fn start(cluster: &LocalTransport) -> io::Result<Option<JoinHandle<()
     let thread = handle.thread().clone();
     drop(cluster.runtime.spawn(async move {
         loop {
-            let idx = state.applied_idx();
+            let idx = admin.applied_idx();
             thread.unpark();
-            state.shared.status.await_newer(idx).await;
+            admin.shared.status.await_newer(idx).await;
         }
     }));
     Ok(Some(handle))
 }
 
 fn run(cluster: &LocalTransport, dir: &BackupDir) {
-    let (state, mut schedule) = (&cluster.state, FlushSchedule::default());
-    let node = &state.shared.node;
+    let (admin, mut schedule) = (&cluster.admin, FlushSchedule::default());
+    let node = &admin.shared.node;
     let _span = tracing::error_span!("node", name = %node.name).entered();
     while !cluster.is_stopping() {
-        if let Some(view) = state.shared.status.view().filter(|_| !node.loading.is_blocking()) {
-            match schedule.poll(&view, &node.process.unsaved, state.now().instant) {
+        if let Some(view) = admin.shared.status.view().filter(|_| !node.loading.is_blocking()) {
+            match schedule.poll(&view, &node.process.unsaved, admin.now().instant) {
                 FlushStep::Wait => {}
-                FlushStep::Propose(command) => state.shared.shards.outbox.send_command(command),
+                FlushStep::Propose(command) => admin.shared.shards.outbox.send_command(command),
                 FlushStep::Write(names) => {
                     if let Err(why) = (Flushed { cluster, names }).save(dir, view.me.node) {
                         tracing::error!("cannot save a flush in --backup-dir: {why}");
-                        schedule.failed(state.now().instant);
+                        schedule.failed(admin.now().instant);
                     } else {
                         schedule.saved();
                     }
@@ -75,7 +75,7 @@ struct Flushed<'a> {
 
 impl Flushed<'_> {
     fn save(&self, dir: &BackupDir, writer: NodeId) -> Result<(), BackupError> {
-        let shared = &self.cluster.state.shared;
+        let shared = &self.cluster.admin.shared;
         shared.node.process.unsaved.begin_flush_file(&self.names);
         let is_only_job = shared.status.view().is_some_and(|it| it.map.backups().job.is_none());
         if dir.write_flush_file(self, writer)? == 0 && is_only_job {
@@ -86,9 +86,9 @@ impl Flushed<'_> {
 
     /// Builds the manifest without the other nodes, of which one may be unresponsive.
     fn local_manifest(&self) -> Option<Manifest> {
-        let state = &self.cluster.state;
-        let view = state.shared.status.view().filter(|it| !it.map.backups().is_all_lost())?;
-        let mut all = local_manifest(&state.shared.node, &view.map, state.now());
+        let admin = &self.cluster.admin;
+        let view = admin.shared.status.view().filter(|it| !it.map.backups().is_all_lost())?;
+        let mut all = local_manifest(&admin.shared.node, &view.map, admin.now());
         all.namespaces.retain(|it| self.names.contains(name_of(it)));
         let number_of = |name: &str| all.flushes.get(name).copied().unwrap_or(0);
         let flushes = self.names.iter().map(|it| (it.to_string(), number_of(it))).collect();
@@ -102,17 +102,17 @@ impl Transport for Flushed<'_> {
             Request::Manifest { .. } => {
                 Ok((self.local_manifest().ok_or(BackupError::SlotsLost)?.to_json(), None))
             }
-            Request::ReadCut { cursor, .. } => self.cluster.repeat(|state| {
-                let ids = self.names.iter().filter_map(|it| state.shared.node.namespaces.id_of(it));
+            Request::ReadCut { cursor, .. } => self.cluster.repeat(|admin| {
+                let ids = self.names.iter().filter_map(|it| admin.shared.node.namespaces.id_of(it));
                 let (ids, cursor) = (Vec::from_iter(ids), cursor.clone());
-                async move { read_cut(&state, &ids, cursor.as_deref()).await }
+                async move { read_cut(&admin, &ids, cursor.as_deref()).await }
             }),
             Request::ApplyManifest(_) | Request::Namespace(..) => self.cluster.send(request),
         }
     }
 }
 
-impl State {
+impl Admin {
     /// Records that a namespace has been cleared or deleted, and waits until an automatic restore
     /// would not undo that.
     pub(crate) async fn save_flush(&self, id: NamespaceId, name: &str) -> Result<(), Problem> {

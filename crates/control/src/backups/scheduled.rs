@@ -20,8 +20,8 @@ use ringhold_node::snapshot::schedule::{SILENCE_TIME, Schedule, ScheduleStep};
 use ringhold_types::slot::SLOTS;
 use tracing::{error, warn};
 
+use crate::admin::Admin;
 use crate::backups::transport::LocalTransport;
-use crate::http::routes::State;
 use crate::persistence::backup::{BackupError, Newer, Transport};
 use crate::persistence::{
     BackupDir, BackupFile, BackupPlan, Layers, SnapshotDir, UnusableFile, skip_command,
@@ -41,7 +41,7 @@ const BLOCKING_DELAY: Duration = Duration::from_millis(250);
 const UNLEARNING_TIME: Duration = Duration::from_secs(10);
 
 struct Runner {
-    state: Arc<State>,
+    admin: Arc<Admin>,
     cluster: LocalTransport,
     dir: BackupDir,
     newest: Option<BackupFile>,
@@ -57,10 +57,10 @@ struct Runner {
 
 /// Starts the thread if the node has a backup directory. It ends when the node drains its clients.
 pub(crate) fn start(cluster: &LocalTransport) -> io::Result<Option<JoinHandle<()>>> {
-    let (state, config) = (&cluster.state, &cluster.state.shared.config);
+    let (admin, config) = (&cluster.admin, &cluster.admin.shared.config);
     let Some(dir) = BackupDir::of(config) else { return Ok(None) };
     let runner = Runner {
-        state: Arc::clone(state),
+        admin: Arc::clone(admin),
         cluster: cluster.clone(),
         dir,
         newest: None,
@@ -68,19 +68,19 @@ pub(crate) fn start(cluster: &LocalTransport) -> io::Result<Option<JoinHandle<()
         is_warm: config.snapshot_dir.clone().is_some_and(|it| SnapshotDir(it).has_snapshot()),
         import_count: 0,
         proposed: None,
-        schedule: Schedule::new(state.now().instant, config.rebuild_delay),
+        schedule: Schedule::new(admin.now().instant, config.rebuild_delay),
     };
     std::thread::Builder::new().name("backup".to_owned()).spawn(|| runner.run()).map(Some)
 }
 
 impl Runner {
     fn run(mut self) {
-        let _span = tracing::error_span!("node", name = %self.state.shared.node.name).entered();
+        let _span = tracing::error_span!("node", name = %self.admin.shared.node.name).entered();
         self.newest = self.dir.newest();
         self.set_saved_entries(self.newest.is_some());
         while !self.cluster.is_stopping() {
             let before = self.proposed;
-            if let Some(view) = self.state.shared.status.view().filter(|it| it.map.is_alive(it.me))
+            if let Some(view) = self.admin.shared.status.view().filter(|it| it.map.is_alive(it.me))
             {
                 self.step(&view);
             }
@@ -93,13 +93,13 @@ impl Runner {
     }
 
     fn set_saved_entries(&self, has_entries: bool) {
-        let shared = &self.state.shared;
+        let shared = &self.admin.shared;
         shared.node.process.unsaved.set_saved_entries(has_entries && shared.config.restores_backup);
     }
 
     /// Passes on the changes that an automatic restore must not undo.
     fn follow_changes(&mut self, map: &Map) {
-        let (shared, now) = (&self.state.shared, self.state.now().instant);
+        let (shared, now) = (&self.admin.shared, self.admin.now().instant);
         let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
         if !is_alone {
             self.set_saved_entries(true);
@@ -124,7 +124,7 @@ impl Runner {
     }
 
     fn directory(&self, map: &Map) -> Directory {
-        let (config, newest) = (&self.state.shared.config, self.newest.as_ref());
+        let (config, newest) = (&self.admin.shared.config, self.newest.as_ref());
         let node_count = newest.map_or(0, |it| it.manifest.nodes);
         let founder_count = config.bootstrap_expect.unwrap_or(1);
         let witness_count = map.nodes().filter(|(_, it)| it.announced.is_witness).count();
@@ -138,7 +138,7 @@ impl Runner {
     }
 
     fn step(&mut self, view: &View) {
-        let (shared, directory) = (Arc::clone(&self.state.shared), self.directory(&view.map));
+        let (shared, directory) = (Arc::clone(&self.admin.shared), self.directory(&view.map));
         // A flush finds the directories that must save it in the map.
         let is_unknown = !view.map.backups().directories.contains_key(&view.me);
         let may_restore = directory.is_restoring && (self.schedule.may_restore(view) || is_unknown);
@@ -147,8 +147,8 @@ impl Runner {
             self.follow_changes(&view.map);
         }
         self.protect_after_loss(&view.map);
-        self.schedule.skip(silent_peers(view, self.state.now().instant, SILENCE_TIME));
-        match self.schedule.poll(view, directory, shared.node.clock.wall(self.state.now())) {
+        self.schedule.skip(silent_peers(view, self.admin.now().instant, SILENCE_TIME));
+        match self.schedule.poll(view, directory, shared.node.clock.wall(self.admin.now())) {
             ScheduleStep::Wait => {}
             // The program may have loaded only a part of its entries, or a restore may be due.
             // The job of a lost node is no reason, because only another job ends it.
@@ -206,7 +206,7 @@ impl Runner {
     fn back_up(&self, map: &Map) -> Result<JobOutcome, BackupError> {
         self.protect(map).map_err(BackupError::Write)?;
         let check_job = || {
-            let view = self.state.shared.status.view();
+            let view = self.admin.shared.status.view();
             match view.and_then(|it| it.map.backups().job.filter(|job| job.by == it.me)) {
                 Some(job) if job.has_lost_slots => Err(BackupError::SlotsLost),
                 Some(_) => Ok(()),
@@ -215,13 +215,13 @@ impl Runner {
         };
         let plan = BackupPlan {
             is_early: self.schedule.is_early(),
-            used_bytes: self.state.shared.raw_bytes(),
+            used_bytes: self.admin.shared.raw_bytes(),
         };
         self.set_saved_entries(true);
         self.dir.write(&self.cluster, plan, check_job)?;
-        self.state.shared.node.process.unsaved.set_preloaded(false);
-        if self.state.shared.config.restores_backup {
-            self.state.shared.after_save.run();
+        self.admin.shared.node.process.unsaved.set_preloaded(false);
+        if self.admin.shared.config.restores_backup {
+            self.admin.shared.after_save.run();
         }
         Ok(JobOutcome::Done)
     }
@@ -278,8 +278,8 @@ impl Runner {
             path.display(),
             skip_command(&path)
         );
-        let retry_at = self.state.now().instant.after(RELOAD_PERIOD);
-        while stamp.is_some() && stamp_of(&path) == stamp && self.state.now().instant < retry_at {
+        let retry_at = self.admin.now().instant.after(RELOAD_PERIOD);
+        while stamp.is_some() && stamp_of(&path) == stamp && self.admin.now().instant < retry_at {
             if self.cluster.is_stopping() {
                 return Err(BackupError::Cluster("the node is stopping".to_owned()));
             }
@@ -317,12 +317,12 @@ impl Runner {
     /// Takes the learned rules out of force. In the backup, their keys may be too many for a home.
     fn unlearn_rules(&self) {
         let (shared, deadline) =
-            (&self.state.shared, self.state.now().instant.after(UNLEARNING_TIME));
+            (&self.admin.shared, self.admin.now().instant.after(UNLEARNING_TIME));
         let is_unlearned = |it: &Colocation| {
             it.learned.is_empty() && it.next_step().is_none_or(|step| step.is_inbound())
         };
         while let Some(view) = shared.status.view()
-            && self.state.now().instant < deadline
+            && self.admin.now().instant < deadline
             && !self.cluster.is_stopping()
         {
             let all = view.map.colocations();

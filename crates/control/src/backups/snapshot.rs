@@ -3,8 +3,8 @@
 //! A stop cannot be undone, so a node that depends on its snapshot [checks](check_save) the disk
 //! while it still serves. If the save fails all the same, it can [retry](OnFailure::Retry).
 
-use crate::http::api::manifest::local_manifest;
-use crate::http::api::namespaces::settings_body;
+use crate::admin::manifest::local_manifest;
+use crate::admin::namespaces::settings_body;
 use crate::persistence::backup::Manifest;
 use crate::persistence::{BUFFER_LEN, BackupDir, Progress, SavedNamespace, SnapshotDir};
 use ringhold_cluster::map::backups::Recovery;

@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use crate::http::api::backup::{announce_refill, write_pages};
-use crate::http::api::cut::{namespaces_of_cut, read_cut};
-use crate::http::api::manifest::{apply_manifest, bad_manifest, read_manifest};
-use crate::http::api::namespace_settings;
-use crate::http::api::namespace_settings::Omitted;
-use crate::http::problem::Problem;
-use crate::http::routes::{Reply, State, json_reply};
+use crate::admin::Admin;
+use crate::admin::cut::{namespaces_of_cut, read_cut};
+use crate::admin::manifest::{apply_manifest, bad_manifest, read_manifest};
+use crate::admin::namespace_settings::{Omitted, change};
+use crate::admin::pages::{announce_refill, write_pages};
+use crate::admin::problem::Problem;
 use crate::persistence::backup::{BackupError, NamespaceRequest, Request, Response, Transport};
 
 /// Interval between attempts at a request.
@@ -24,49 +24,44 @@ const RETRY_TIME: Duration = Duration::from_secs(60);
 /// The way from a thread to its own node's cluster.
 #[derive(Clone)]
 pub(crate) struct LocalTransport {
-    pub(crate) state: Arc<State>,
+    pub(crate) admin: Arc<Admin>,
     pub(crate) runtime: Handle,
 }
 
 impl LocalTransport {
     pub(super) fn is_stopping(&self) -> bool {
-        self.state.shared.node.process.is_draining.load(Relaxed)
+        self.admin.shared.node.process.is_draining.load(Relaxed)
     }
 
     /// Removes all entries.
     pub(super) fn clear(&self) -> Result<(), BackupError> {
-        self.state.shared.node.namespaces.all().iter().try_for_each(|namespace| {
+        self.admin.shared.node.namespaces.all().iter().try_for_each(|namespace| {
             let id = namespace.id;
-            let flush = move |state: Arc<State>| async move {
-                let is_done = state.command(id, &[b"FLUSHDB"]).await == b"+OK\r\n";
-                is_done.then(Reply::default).ok_or_else(Problem::not_served)
+            let flush = move |admin: Arc<Admin>| async move {
+                let is_done = admin.command(id, &[b"FLUSHDB"]).await == b"+OK\r\n";
+                is_done.then_some(()).ok_or_else(Problem::not_served)
             };
-            self.repeat(flush).map(drop)
+            self.repeat(flush)
         })
     }
 
     /// Runs the futures of `attempt` on the control plane until one succeeds or fails for good.
-    pub(super) fn repeat<F>(
+    pub(super) fn repeat<T: Send + 'static, F>(
         &self,
-        attempt: impl Fn(Arc<State>) -> F,
-    ) -> Result<Response, BackupError>
+        attempt: impl Fn(Arc<Admin>) -> F,
+    ) -> Result<T, BackupError>
     where
-        F: Future<Output = Result<Reply, Problem>> + Send + 'static,
+        F: Future<Output = Result<T, Problem>> + Send + 'static,
     {
-        let deadline = self.state.now().instant.after(RETRY_TIME);
+        let deadline = self.admin.now().instant.after(RETRY_TIME);
         while !self.is_stopping() {
             let (future, (sender, receiver)) =
-                (attempt(Arc::clone(&self.state)), mpsc::sync_channel(1));
+                (attempt(Arc::clone(&self.admin)), mpsc::sync_channel(1));
             drop(self.runtime.spawn(async move { drop(sender.send(future.await)) }));
             match receiver.recv() {
-                Ok(Ok(reply)) => {
-                    let (head, body) = reply.into_parts();
-                    let cursor =
-                        head.headers.get("ringhold-cursor").and_then(|it| it.to_str().ok());
-                    return Ok((body.into_bytes(), cursor.map(str::to_owned)));
-                }
+                Ok(Ok(value)) => return Ok(value),
                 Ok(Err(Problem { status: 503 | 504, .. }))
-                    if self.state.now().instant < deadline => {}
+                    if self.admin.now().instant < deadline => {}
                 Ok(Err(problem)) => return Err(BackupError::Cluster(problem.detail)),
                 Err(_) => break,
             }
@@ -78,43 +73,50 @@ impl LocalTransport {
 
 impl Transport for LocalTransport {
     fn send(&self, request: &Request) -> Result<Response, BackupError> {
-        self.repeat(|state| {
+        self.repeat(|admin| {
             let request = request.clone();
-            async move { execute(&state, request).await }
+            async move { execute(&admin, request).await }
         })
     }
 }
 
-async fn execute(state: &State, request: Request) -> Result<Reply, Problem> {
-    let (name, request) = match request {
-        Request::Manifest { .. } => return Ok(json_reply(&read_manifest(state).await?)),
+async fn execute(admin: &Admin, request: Request) -> Result<Response, Problem> {
+    let json = match request {
+        Request::Manifest { .. } => json!(read_manifest(admin).await?),
         Request::ApplyManifest(json) => {
             let manifest = serde_json::from_slice(&json).map_err(|it| bad_manifest(&it))?;
-            return apply_manifest(state, manifest).await;
+            return apply_manifest(admin, manifest).await.map(|()| Response::default());
         }
         Request::ReadCut { only, cursor } => {
-            let namespaces = namespaces_of_cut(state, only.as_deref())?;
-            return read_cut(state, &namespaces, cursor.as_deref()).await;
+            let namespaces = namespaces_of_cut(admin, only.as_deref())?;
+            return read_cut(admin, &namespaces, cursor.as_deref()).await;
         }
-        Request::Namespace(name, request) => (name, request),
+        Request::Namespace(name, request) => execute_in(admin, &name, request).await?,
     };
-    let id = state.shared.node.namespaces.id_of(&name).ok_or_else(Problem::no_such_namespace);
-    match request {
+    Ok((json.to_string().into(), None))
+}
+
+async fn execute_in(
+    admin: &Admin,
+    name: &str,
+    request: NamespaceRequest,
+) -> Result<Value, Problem> {
+    let id = admin.shared.node.namespaces.id_of(name).ok_or_else(Problem::no_such_namespace);
+    Ok(match request {
         NamespaceRequest::Configure(json) => {
-            namespace_settings::change(state, &name, &json, Omitted::Reset).await
+            json!(change(admin, name, &json, Omitted::Reset).await?.namespace)
         }
         NamespaceRequest::Update(json) => {
-            namespace_settings::change(state, &name, &json, Omitted::Keep).await
+            json!(change(admin, name, &json, Omitted::Keep).await?.namespace)
         }
         NamespaceRequest::IsEmpty => {
-            let count = state.count_keys(id?).await.ok_or_else(Problem::not_served)?;
-            Ok(json_reply(&(count == 0)))
+            json!(admin.count_keys(id?).await.ok_or_else(Problem::not_served)? == 0)
         }
         NamespaceRequest::Write { pages, parts, is_refill, existing } => {
             if is_refill {
-                announce_refill(state).await;
+                announce_refill(admin).await;
             }
-            write_pages(state, id?, &pages, parts, existing).await
+            json!(write_pages(admin, id?, &pages, parts, existing).await?)
         }
-    }
+    })
 }

@@ -15,11 +15,11 @@ use ringhold_node::authorize::http::{
 use ringhold_node::state::NodeState;
 use ringhold_wire::resp::table::CommandId;
 
-use super::local_dispatch::host_of;
-use super::problem::Problem;
+use super::key_dispatch::host_of;
 use super::routes::{Call, State};
 use super::server::long_uri;
 use super::table::{Audited, Class, Route, Scope, route_of};
+use crate::admin::problem::Problem;
 use ringhold_client::bodies::{Operation, Verbatim};
 
 /// Characters of a request's target, and of its body, that the audit log keeps.

@@ -7,9 +7,9 @@ use hyper::Method;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use hyper::http::request::Parts;
 
-use super::problem::Problem;
 use super::routes::{Call, Reply, text_reply};
 use super::server::long_uri;
+use crate::admin::problem::Problem;
 
 /// Allows no inline code and no other origin. Trusted Types without a policy make the browser
 /// refuse every API that parses a string as markup.

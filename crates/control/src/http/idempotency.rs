@@ -38,7 +38,7 @@ pub(super) async fn client_gone(parts: &Parts) {
         }
     };
     let connection: &CloseWatch = parts.extensions.get().expect("a request has a connection");
-    super::until(std::pin::pin!(connection.closed()), reset).await;
+    crate::local_dispatch::until(std::pin::pin!(connection.closed()), reset).await;
 }
 
 /// Returns whether a request has an idempotency key that it must [claim] before it runs. The other

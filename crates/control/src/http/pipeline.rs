@@ -11,7 +11,7 @@ use ringhold_node::session::Session;
 use ringhold_request::output::Insert;
 use ringhold_wire::http::response::{Decoder, Framing, Head, RequestMethod};
 
-use super::local_dispatch::{LocalDispatcher, RequestHandle, RequestOutput};
+use crate::local_dispatch::{LocalDispatcher, RequestHandle, RequestOutput};
 
 /// Maximum number of reads in flight. This bounds the values that other nodes send after the caller
 /// has stopped wanting them.

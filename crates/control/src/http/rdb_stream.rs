@@ -14,9 +14,9 @@ use ringhold_wire::rdb::sync::MARK_LEN;
 use ringhold_wire::rdb::writer::{CLUSTER_PROPERTY, Format, Writer, crashes_older_servers};
 use tokio::time::{sleep, timeout};
 
-use super::api::cut::step_cut;
 use super::routes::State;
 use super::server::handover::{Opened, open};
+use crate::admin::cut::step_cut;
 use ringhold_host::random::{random_bytes, random_u128};
 use ringhold_server::worker::handover::HandedOver;
 

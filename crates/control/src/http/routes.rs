@@ -4,45 +4,43 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode};
 use parking_lot::Mutex;
-use ringhold_cluster::map::view::View;
 use ringhold_cluster::readiness::{PeerReadiness, Readiness};
 use ringhold_node::authorize::http::AccessError;
 use ringhold_node::commands::http::too_many_connections;
+use ringhold_node::state::NodeState;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
-use ringhold_types::time::{Instant, Now};
+use ringhold_types::time::Instant;
 
 use super::access::{Audit, AuditedBody, Caller, check_permission, is_audited};
 use super::api::health::is_verbose;
 use super::api::invalidations::HomePositions;
 use super::api::operations::Operations;
-use super::backup_pace::Pacer;
 use super::dashboard;
 use super::idempotency::claim::handle_once;
 use super::idempotency::{
     IdempotencyKey, Presence, accept_idempotency_key, mark_ignored, needs_claim,
 };
-use super::local_dispatch::LocalDispatcher;
-use super::problem::Problem;
 use super::query::Query;
 use super::server::body::ResponseBody;
 use super::server::body_budget::BodyBudget;
 use super::server::long_uri;
 use super::server::upload::Upload;
 use super::table::{self, Body, Class, Location, Route, class_of};
-use ringhold_host::clock::Clock;
-use ringhold_server::shared::{Admission, Shared};
+use crate::admin::Admin;
+use crate::admin::problem::Problem;
+use ringhold_server::shared::Admission;
 
-/// State shared by all control plane requests.
+/// State shared by all HTTP requests of the control plane.
 #[derive(Debug)]
 pub(crate) struct State {
-    pub(crate) shared: Arc<Shared>,
-    pub(super) local: Arc<LocalDispatcher>,
-    clock: Mutex<Clock>,
+    pub(super) admin: Arc<Admin>,
     pub(super) body_budget: BodyBudget,
     pub(super) operations: Arc<Operations>,
     /// State of the invalidation polls of near caches.
@@ -52,13 +50,8 @@ pub(crate) struct State {
     pub(super) peer_readiness: Mutex<PeerReadiness>,
     /// The user and the namespace of the last audited backup, and its time.
     pub(super) audited_backup: Mutex<(String, Instant)>,
-    /// When this node last told all nodes that a restore is in progress.
-    pub(super) refilled_at: Mutex<Option<Instant>>,
-    pub(super) backup_pacer: Mutex<Pacer>,
     /// Held while an RDB file is sent: one for ordinary users, and one for privileged ones.
     pub(super) rdb_turns: [tokio::sync::Mutex<()>; 2],
-    /// Held while the settings of a namespace are read and changed.
-    pub(super) namespace_turn: tokio::sync::Mutex<()>,
 }
 
 pub(crate) type Reply = Response<ResponseBody>;
@@ -76,10 +69,17 @@ pub(crate) struct Call<'a> {
     pub(super) body: Upload,
 }
 
+impl std::ops::Deref for State {
+    type Target = Admin;
+
+    fn deref(&self) -> &Admin {
+        &self.admin
+    }
+}
+
 impl State {
-    pub(crate) fn new(local: Arc<LocalDispatcher>, bodies_len_max: usize) -> Self {
-        let shared = Arc::clone(&local.shared);
-        let clock = Mutex::new(Clock::of(&shared.node.clock));
+    pub(crate) fn new(admin: Arc<Admin>, bodies_len_max: usize) -> Self {
+        let shared = &admin.shared;
         let operations =
             Arc::new(Operations::new(&shared.node.name, Arc::clone(&shared.node.clock)));
         let registry = Arc::clone(&operations);
@@ -93,11 +93,9 @@ impl State {
         // Seed with the run id, so that poll ids differ between processes.
         let invalidation_polls =
             InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        let (readiness, audited_backup, refilled_at, backup_pacer, rdb_turns) = Default::default();
+        let (readiness, audited_backup, rdb_turns) = Default::default();
         Self {
-            shared,
-            local,
-            clock,
+            admin,
             body_budget,
             operations,
             invalidation_polls,
@@ -105,20 +103,8 @@ impl State {
             readiness,
             peer_readiness: Mutex::default(),
             audited_backup,
-            refilled_at,
-            backup_pacer,
             rdb_turns,
-            namespace_turn: tokio::sync::Mutex::default(),
         }
-    }
-
-    pub(crate) fn now(&self) -> Now {
-        self.clock.lock().now()
-    }
-
-    /// Returns a clock for a task of its own.
-    pub(super) fn clock(&self) -> Clock {
-        self.clock.lock().clone()
     }
 
     /// Handles any request and adds the node and map headers to the response.
@@ -153,14 +139,24 @@ impl State {
         reply
     }
 
-    /// Returns this node's view of the cluster, or fails if it has none yet.
-    pub(super) fn view(&self) -> Result<Arc<View>, Problem> {
-        self.shared.status.view().ok_or_else(Problem::not_joined)
-    }
-
     /// Returns the response for the outcome of a handler.
     pub(super) fn render(&self, outcome: Result<Reply, Problem>) -> Reply {
         outcome.unwrap_or_else(|problem| problem.reply(&self.shared.node))
+    }
+}
+
+impl Problem {
+    pub(crate) fn reply(self, node: &NodeState) -> Reply {
+        let mut reply = text_reply("application/problem+json", self.json(node));
+        *reply.status_mut() =
+            StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        reply.headers_mut().extend(match self.status {
+            401 => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            429 | 503 => Some((RETRY_AFTER, HeaderValue::from_static("1"))),
+            _ => None,
+        });
+        reply.extensions_mut().insert(self);
+        reply
     }
 }
 

@@ -20,8 +20,8 @@ use ringhold_node::auth::{KeyAccess, Permission};
 use ringhold_wire::http::path::KeyPath;
 use ringhold_wire::resp::table::CommandId;
 
-use super::problem::Problem;
 use super::routes::{Call, Reply};
+use crate::admin::problem::Problem;
 
 /// The function that serves a route. Its future is boxed, so that no caller contains a copy of it.
 pub(super) type Handler =

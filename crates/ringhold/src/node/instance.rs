@@ -24,7 +24,7 @@ use ringhold_types::memory::ProcessMemory as _;
 
 use super::StartError;
 use ringhold_control::backups::{self, OnFailure};
-use ringhold_control::http::LocalDispatcher;
+use ringhold_control::local_dispatch::LocalDispatcher;
 use ringhold_control::persistence::{Loader, SnapshotDir};
 use ringhold_control::plane::ControlPlane;
 use ringhold_host::clock::{Clock, boot_time, thread_cpu_nanos};

@@ -14,7 +14,7 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::path::decode_name;
 
-use ringhold_control::http::{LocalDispatcher, RequestHandle};
+use ringhold_control::local_dispatch::{LocalDispatcher, RequestHandle};
 use ringhold_server::shared::Shared;
 
 use ringhold_client::local::{self, BODY_LEN_MAX, InProcess, Output};

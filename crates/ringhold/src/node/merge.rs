@@ -40,7 +40,7 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::runtime::Runtime;
 
-use ringhold_control::http::LocalDispatcher;
+use ringhold_control::local_dispatch::LocalDispatcher;
 use ringhold_host::clock::boot_time;
 use ringhold_server::shared::Shared;
 

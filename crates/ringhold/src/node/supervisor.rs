@@ -14,7 +14,7 @@ use ringhold_node::auth::LocalUsers;
 
 use super::instance::Instance;
 use super::{StartError, merge};
-use ringhold_control::http::LocalDispatcher;
+use ringhold_control::local_dispatch::LocalDispatcher;
 use ringhold_server::cluster::{ClusterError, StartContext};
 use ringhold_server::peer::security::PeerSecurity;
 use ringhold_server::settings::Settings;

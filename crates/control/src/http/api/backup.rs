@@ -1,37 +1,92 @@
-//! `/v1/ns/{ns}/backup`: writes pages of a backup into a namespace.
-//!
-//! The client can repeat any request on any node. Many slots are written in one round, so that the
-//! nodes work in parallel.
+//! The routes of `ringhold backup` and `ringhold restore`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use ringhold_cluster::codec::{Decode, Encode, Malformed};
-use ringhold_node::snapshot::import::Tally;
-use ringhold_node::snapshot::page::{self, Page};
+use hyper::header::HeaderValue;
+use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
+use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX};
+use ringhold_node::auth::{KeyAccess, Permission, Target};
+use ringhold_node::snapshot::page::Parts;
 use ringhold_shard::staging::PartId;
 use ringhold_types::id::NamespaceId;
-use ringhold_types::slot::Slot;
-use ringhold_types::time::Duration;
-use ringhold_wire::resp::reply::{Decoder, Item};
+use ringhold_wire::resp::table::CommandId;
 
-use super::cluster_keys::LIMITS;
-use crate::http::problem::Problem;
-use crate::http::routes::{Call, Reply, State, json_reply};
-use crate::persistence::backup::Existing;
-use ringhold_client::bodies::Restored;
+use crate::admin::cut::{namespaces_of_cut, read_cut};
+use crate::admin::manifest::{apply_manifest, bad_manifest, read_manifest};
+use crate::admin::pages::{announce_refill, write_pages};
+use crate::admin::problem::Problem;
+use crate::http::access::principal;
+use crate::http::routes::{Call, Reply, State, json_reply, no_content, text_reply};
+use crate::persistence::backup::{Existing, Manifest, name_of};
 
+/// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
+const MANIFEST_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
 /// The bytes by which a request may exceed two values: the name and value of a hash field.
 const BODY_MARGIN_LEN: usize = 4 << 20;
 
-/// The number of slots in a round.
-const ROUND_SLOT_COUNT: usize = 128;
-/// Interval at which all nodes are reminded that a restore is in progress.
-const REFILL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) async fn manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, .. } = call;
+    let mut manifest = read_manifest(state).await?;
+    match query.flag("users") {
+        Some(true) => {
+            state.require(Permission::of(CommandId::Acl, b"list"), Target::Nothing, parts)?;
+        }
+        Some(false) | None => manifest.users = None,
+    }
+    let [dump, restore] =
+        [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
+    let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
+    if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
+        manifest.libraries = None;
+    }
+    // A backup must fail at a namespace that it cannot read, rather than leave it out.
+    if !is_allowed(Permission::Backup) {
+        manifest.namespaces.retain(|it| state.shows_namespace(name_of(it), parts));
+        manifest.flushes.retain(|name, _| state.shows_namespace(name, parts));
+        manifest
+            .unset
+            .iter_mut()
+            .for_each(|all| all.retain(|it, _| state.shows_namespace(it, parts)));
+    }
+    Ok(json_reply(&manifest))
+}
 
-/// A page whose keys have one slot.
-struct SlotPage<'a> {
-    first_key: &'a [u8],
-    bytes: Vec<u8>,
+pub(crate) async fn restore_manifest(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let body = state
+        .read_buffered(body, MANIFEST_LEN_MAX)
+        .await
+        .map_err(|error| error.problem("body-too-large", "the manifest is too long"))?;
+    let manifest: Manifest = serde_json::from_slice(&body.bytes).map_err(|it| bad_manifest(&it))?;
+    if manifest.users.is_some() && state.shared.node.may_lack_password() {
+        return Err(Problem::not_served());
+    }
+    if manifest.settings.is_some() || manifest.users.is_some() || !manifest.ended_imports.is_empty()
+    {
+        state.require(Permission::Manage, Target::Nothing, parts)?;
+    }
+    if manifest.libraries.is_some() {
+        principal(parts).user.check_library_restore().map_err(|it| state.deny(it, parts))?;
+    }
+    if manifest.users.is_some() {
+        state.require(Permission::of(CommandId::Acl, b"setuser"), Target::Nothing, parts)?;
+    }
+    apply_manifest(state, manifest).await?;
+    Ok(no_content())
+}
+
+pub(crate) async fn cluster_backup(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, query, .. } = call;
+    let namespaces = namespaces_of_cut(state, query.text("namespace"))?;
+    for &id in &namespaces {
+        state.require(Permission::Backup, Target::AllKeys(id, KeyAccess::Read), parts)?;
+    }
+    let (pages, cursor) = read_cut(state, &namespaces, query.text("cursor")).await?;
+    let mut reply = text_reply("application/octet-stream", String::new());
+    reply.body_mut().push(pages);
+    if let Some(cursor) = cursor {
+        let value = HeaderValue::try_from(cursor).expect("base64 is a valid header value");
+        reply.headers_mut().insert("ringhold-cursor", value);
+    }
+    Ok(reply)
 }
 
 /// Returns the namespace called `name`, if its pages can be written now.
@@ -56,105 +111,9 @@ pub(crate) async fn receive_pages(call: Call<'_>) -> Result<Reply, Problem> {
     let parse = |text: &str| {
         let (value, number) = text.split_once('.')?;
         let first = PartId { value: value.parse().ok()?, number: number.parse().ok()? };
-        Some(page::Parts { first, is_last: query.flag("last") == Some(true) })
+        Some(Parts { first, is_last: query.flag("last") == Some(true) })
     };
-    match query.text("part").map(parse) {
-        Some(None) => Err(Problem::bad_parameter("part must be ID.NUMBER")),
-        parts => write_pages(state, namespace, &body.bytes, parts.flatten(), existing).await,
-    }
-}
-
-/// Lets all nodes exceed their memory limit for a restore.
-pub(crate) async fn announce_refill(state: &State) {
-    let now = state.now().instant;
-    if state.refilled_at.lock().is_none_or(|at| now.since(at) >= REFILL_INTERVAL) {
-        state.query_each_node(&[b"CLUSTER", b"REFILL"]).await;
-        *state.refilled_at.lock() = Some(now);
-    }
-}
-
-pub(crate) async fn write_pages(
-    state: &State,
-    namespace: NamespaceId,
-    list: &[u8],
-    parts: Option<page::Parts>,
-    existing: Existing,
-) -> Result<Reply, Problem> {
-    let name: &[u8] = match existing {
-        Existing::Replace => b"KEY-RESTORE",
-        Existing::Keep => b"KEY-RESTORENX",
-    };
-    let pages = split_by_slot(state, namespace, list).map_err(|why| {
-        Problem::new(400, "bad-body", &format!("invalid page ({why}): send pages of a backup"))
-    })?;
-    let mut tally = Tally::default();
-    if parts.is_some() && pages.len() != 1 {
-        return Err(Problem::new(400, "bad-body", "send the parts of a value in one page"));
-    }
-    let mut unsent = &pages[..];
-    while !unsent.is_empty() {
-        // A page must not follow one of its slot that may yet fail.
-        let mut slots = BTreeSet::new();
-        let round =
-            unsent.iter().take(ROUND_SLOT_COUNT).take_while(|(slot, _)| slots.insert(*slot));
-        let commands = Vec::from_iter(round.map(|(_, it)| step(name, it.first_key, &it.bytes)));
-        let replies = match parts.map(|it| it.to_bytes()) {
-            Some(parts) => state.command(namespace, &[&commands[0][..], &[&parts]].concat()).await,
-            None => state.commands(namespace, &commands).await,
-        };
-        let mut rest = &replies[..];
-        for _ in &commands {
-            let (reply, items) = take_reply(&mut rest);
-            let [Item::Bulk(counts)] = items[..] else { return Err(step_failed(reply)) };
-            tally += Tally::from_bytes(counts).map_err(|_| Problem::not_served())?;
-        }
-        unsent = &unsent[commands.len()..];
-    }
-    let Tally { written, expired, orphaned } = tally;
-    Ok(json_reply(&Restored { written, expired, orphaned }))
-}
-
-/// Validates a list of pages, and splits those whose namespace had another layout.
-fn split_by_slot<'a>(
-    state: &State,
-    namespace: NamespaceId,
-    list: &'a [u8],
-) -> Result<Vec<(Slot, SlotPage<'a>)>, Malformed> {
-    let mut pages = Vec::new();
-    for page in Page::list(list) {
-        let (page, mut by_slot) = (page?, BTreeMap::new());
-        for record in page.records() {
-            let record = record?;
-            let slot = state.shared.node.layouts().slot_of(namespace, record.key);
-            let new = || SlotPage { first_key: record.key, bytes: page.header.to_bytes() };
-            record.encode(&mut by_slot.entry(slot).or_insert_with(new).bytes);
-        }
-        pages.extend(by_slot);
-    }
-    Ok(pages)
-}
-
-/// Converts the error reply to an internal command. One that is in doubt can be repeated too.
-fn step_failed(reply: &[u8]) -> Problem {
-    match String::from_utf8_lossy(reply).trim_end().split_once(' ') {
-        Some(("-OOM", _)) => Problem::new(
-            507,
-            "out-of-memory",
-            "the entries do not fit and may not be evicted: add memory or raise the quota",
-        ),
-        Some(("-ERR", detail)) => Problem::new(400, "command-failed", detail),
-        _ => Problem::not_served(),
-    }
-}
-
-/// Returns the internal command `name` for the slot of `key`.
-fn step<'a>(name: &'a [u8], key: &'a [u8], arg: &'a [u8]) -> [&'a [u8]; 4] {
-    [b"CLUSTER", name, key, arg]
-}
-
-/// Removes the first reply from `rest`, and returns its bytes and items. Both are empty at the end.
-fn take_reply<'a>(rest: &mut &'a [u8]) -> (&'a [u8], Vec<Item<'a>>) {
-    let Ok(Some(reply)) = Decoder::new(LIMITS).decode(rest) else { return Default::default() };
-    *rest = &rest[reply.bytes.len()..];
-    (reply.bytes, reply.items().collect())
+    let invalid = || Problem::bad_parameter("part must be ID.NUMBER");
+    let parts = query.text("part").map(|text| parse(text).ok_or_else(invalid)).transpose()?;
+    Ok(json_reply(&write_pages(state, namespace, &body.bytes, parts, existing).await?))
 }

@@ -21,8 +21,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::nodes::find;
-use crate::http::problem::Problem;
-use crate::http::request_body::JsonBytes;
+use crate::admin::json::JsonBytes;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use ringhold_client::bodies::{Balancer, BalancerPlan, Decisions, NodeLoad, Reason};
 use ringhold_server::status::{decision_body, describe_decision, describe_level, level_number};

@@ -17,11 +17,11 @@ use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use crate::admin::json::{Scalar, parse_json};
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
 use crate::http::pipeline;
 use crate::http::pipeline::{Requests, Response};
-use crate::http::problem::Problem;
-use crate::http::request_body::{Scalar, parse_json};
 use crate::http::routes::{Call, Reply, State, text_reply};
 use ringhold_client::json::bytes_of;
 

@@ -20,10 +20,10 @@ use tokio::time::timeout;
 
 use super::commands::session_ended;
 use super::events::{event_stream, keep_alive_interval};
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::local_dispatch::RequestHandle;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State, text_reply};
+use crate::local_dispatch::RequestHandle;
 
 /// Each stream converts messages in its own buffer, so they are limited more than over RESP.
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 20, elements_max: 4 };

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde_json::json;
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, json_reply};
 use crate::monitoring::clients::Request;
 use ringhold_client::bodies::Clients;

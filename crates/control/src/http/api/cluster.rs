@@ -1,4 +1,4 @@
-//! Cluster endpoints: this node's view of the map, forced takeover and key location.
+//! Cluster endpoints: this node's view of the map, the settings, forced takeover and key location.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,6 @@ use hyper::StatusCode;
 use hyper::header::{ETAG, HeaderValue, IF_NONE_MATCH};
 use hyper::http::request::Parts;
 use ringhold_cluster::leader::explain::{reason, ring_owners};
-use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
@@ -18,41 +17,21 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::cluster_change::Change;
 use super::colocation::routing_rules;
-use crate::http::problem::Problem;
+use super::nodes::start_change;
+use crate::admin::problem::Problem;
+use crate::admin::settings::{ClusterChange, begin_settings};
+use crate::admin::{COMMIT_TIMEOUT, RESEND_INTERVAL};
 use crate::http::routes::{Call, Reply, State, json_reply};
-use ringhold_client::bodies::{Cluster, Location, Metadata, PackedSlots, SlotRange};
+use crate::monitoring::drift;
+use ringhold_client::bodies::{self, Cluster, Location, Metadata, PackedSlots, SlotRange};
 use ringhold_server::status::{MemberStatus, cluster_node, settings_body};
 
 /// Maximum duration of a long poll for a newer map.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting request checks whether the node is shutting down.
 pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a request waits for a cluster command to commit.
-pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which an uncommitted command is resent.
-const RESEND_INTERVAL: Duration = Duration::from_secs(1);
-
-impl State {
-    /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Fails after
-    /// [`COMMIT_TIMEOUT`]; the command may still commit later.
-    pub(crate) async fn propose(
-        &self,
-        command: &Command,
-        is_done: impl Fn(&Map) -> bool,
-    ) -> Result<(), Problem> {
-        let decided = async {
-            loop {
-                self.shared.shards.outbox.send_command(command.clone());
-                // Resend: the command is lost if the metadata leader fails.
-                if timeout(RESEND_INTERVAL, self.shared.status.await_map(&is_done)).await.is_ok() {
-                    return;
-                }
-            }
-        };
-        timeout(COMMIT_TIMEOUT, decided).await.map_err(|_| Problem::commit_timed_out())
-    }
-}
 
 /// Returns the map. With `after` and `wait`, first waits for a newer one.
 pub(crate) async fn cluster(call: Call<'_>) -> Result<Reply, Problem> {
@@ -251,4 +230,28 @@ fn has_same_owners(one: &SlotConfig, other: &SlotConfig) -> bool {
         && one.generation == other.generation
         && one.isr == other.isr
         && filling(one) == filling(other)
+}
+
+pub(crate) async fn settings(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, .. } = call;
+    let view = state.view()?;
+    let (nodes, unreported) = state.collect("settings", 0).await;
+    Ok(json_reply(&bodies::Settings {
+        settings: settings_body(&view.map).into(),
+        feature_version: Some(view.map.feature_version()),
+        differences: drift::differences(&nodes).into_iter().map(str::to_owned).collect(),
+        nodes,
+        unreported,
+    }))
+}
+
+pub(crate) async fn change_cluster(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { state, parts, body, .. } = call;
+    let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
+    let change: ClusterChange = state.parse_body(parts, body, example).await?;
+    if state.operations.is_full() {
+        return Err(Problem::too_many_operations());
+    }
+    let first = begin_settings(state, &change).await?;
+    start_change(state, Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
 }

@@ -6,16 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
-use ringhold_wire::resp::reply::{Decoder, Item, Limits};
+use ringhold_wire::resp::reply::{Decoder, Item};
 
 use super::keys::KeysQuery;
 use super::operations::Operation;
-use crate::http::LocalDispatcher;
 use crate::http::routes::State;
+use crate::local_dispatch::{LIMITS, LocalDispatcher};
 
-/// Decoder limits for replies to internal commands, which are trusted.
-pub(super) const LIMITS: Limits =
-    Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 /// Number of keys scanned per deletion step.
 const STEP_KEYS: u64 = 1000;
 /// A page counts as unavailable once keys have moved during this many attempts to read it.

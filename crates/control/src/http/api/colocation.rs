@@ -1,4 +1,4 @@
-//! `/v1/cluster/colocation`, and the `colocation` setting of a namespace.
+//! `/v1/cluster/colocation`: the rules that keep keys together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,25 +8,21 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::colocation::{
-    Colocation, Obstacle, PREFIX_LEN_MAX, Preferences, RULES_MAX, Reason, Rule, RuleSet,
-};
+use ringhold_cluster::map::colocation::{Colocation, Obstacle, Reason, Rule};
 use ringhold_node::auth::{KeyAccess, Permission, Target};
 use ringhold_node::colocation::size::Size;
-use ringhold_node::state::NodeState;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::reply::{Decoder, Item};
 use ringhold_wire::resp::table::CommandId;
 use tokio::time::{Instant, timeout_at};
 
-use super::cluster_keys::LIMITS;
-use super::namespace_settings::SettingsBody;
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
+use crate::local_dispatch::LIMITS;
 use ringhold_client::bodies;
-use ringhold_client::bodies::{ColocationRule, ColocationSettings, Home, RoutingRules};
+use ringhold_client::bodies::{ColocationRule, Home, RoutingRules};
 
 /// How long a request waits for the sizes of the rules.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,75 +107,10 @@ pub(super) fn routing_rules(state: &State, map: &Map, parts: &Parts) -> Option<R
     Some(body)
 }
 
-/// Returns the preferences that a request asks for, unless the namespace has them already.
-pub(super) fn check_colocation(
-    state: &State,
-    name: &str,
-    body: &SettingsBody,
-) -> Result<Option<Preferences>, Problem> {
-    let (node, mut settings) = (&state.shared.node, body.colocation.clone());
-    let id = node.namespaces.id_of(name);
-    if let Some(edit) = &body.colocation_edit {
-        settings =
-            Some(edit.applied_to(settings.or_else(|| settings_of(id?, node)).unwrap_or_default()));
-    }
-    let wanted =
-        settings.as_ref().map(parse).transpose().map_err(|why| Problem::bad_parameter(&why))?;
-    let current = id.map(|id| preferences_of(id, node)).unwrap_or_default();
-    Ok(wanted.filter(|it| *it != current))
-}
-
 /// A learned rule is a part of some key, or all of it.
 fn may_list(id: NamespaceId, parts: &Parts) -> bool {
     let target = Target::AllKeys(id, KeyAccess::Inspect);
     principal(parts).user.check(Permission::of(CommandId::Scan, b""), target).is_ok()
-}
-
-fn preferences_of(id: NamespaceId, node: &NodeState) -> Preferences {
-    node.layouts().finder(id).record().map(|it| it.preferences.clone()).unwrap_or_default()
-}
-
-/// Returns `None` for the default settings.
-pub(super) fn settings_of(id: NamespaceId, node: &NodeState) -> Option<ColocationSettings> {
-    let chosen = Some(preferences_of(id, node)).filter(|it| *it != Preferences::default())?;
-    let texts = |rules: RuleSet| {
-        rules.iter().map(|it| String::from_utf8_lossy(&it.prefix).into_owned()).collect()
-    };
-    Some(ColocationSettings {
-        learning: !chosen.is_learning_off,
-        pinned: texts(chosen.pinned),
-        excluded: texts(chosen.excluded),
-    })
-}
-
-fn parse(settings: &ColocationSettings) -> Result<Preferences, String> {
-    let (pinned, excluded) =
-        (parse_prefixes(&settings.pinned)?, parse_prefixes(&settings.excluded)?);
-    // A pin within an exclusion is an exception to it, but the reverse would have no effect.
-    if let Some(rule) = excluded.iter().find(|it| pinned.covers(it)) {
-        return Err(format!(
-            "{rule} is both pinned and excluded: remove one, or pin longer prefixes"
-        ));
-    }
-    Ok(Preferences { is_learning_off: !settings.learning, pinned, excluded })
-}
-
-fn parse_prefixes(prefixes: &[String]) -> Result<RuleSet, String> {
-    if prefixes.len() > RULES_MAX || prefixes.iter().any(|it| it.len() > PREFIX_LEN_MAX) {
-        return Err(format!(
-            "a list has at most {RULES_MAX} prefixes of {PREFIX_LEN_MAX} bytes: use shorter ones"
-        ));
-    }
-    let parse_one = |prefix: &String| {
-        if prefix.ends_with('*') {
-            Err(format!("{prefix:?} is a pattern: give the prefix without the *"))
-        } else if prefix.contains('{') {
-            Err(format!("{prefix:?} has a hash tag: give the start of the text between the braces"))
-        } else {
-            Ok(Rule::starting_with(prefix.as_bytes()))
-        }
-    };
-    prefixes.iter().map(parse_one).collect()
 }
 
 fn rule_body(rule: &Rule, record: &Colocation, sizes: &BTreeMap<Rule, Size>) -> ColocationRule {

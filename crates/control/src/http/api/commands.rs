@@ -26,13 +26,13 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
+use crate::admin::json::parse_json;
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
 use crate::http::idempotency::claim::{claim_tag, run_once};
 use crate::http::idempotency::client_gone;
-use crate::http::local_dispatch::RequestOutput;
-use crate::http::problem::Problem;
-use crate::http::request_body::parse_json;
 use crate::http::routes::{Call, Reply, State, text_reply};
+use crate::local_dispatch::RequestOutput;
 use ringhold_client::bodies::{ByteString, TruncatedString};
 
 /// Size limit in bytes for the body and for the reply to a read, unless two values of `--max-value`

@@ -12,7 +12,7 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::time::timeout;
 
 use super::colocation::rule_of;
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, json_reply};
 use ringhold_client::bodies;
 use ringhold_client::bodies::{Estimate, KeyField, NamespaceSizing, Sizing};

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster::SHUTDOWN_POLL_INTERVAL;
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State};
 use crate::http::server::body::ResponseBody;
 use ringhold_server::status::{EventChunk, map_event};

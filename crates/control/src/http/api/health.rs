@@ -12,7 +12,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::readiness::{NotReady, Observation};
 use ringhold_types::slot::Slot;
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply, text_reply};
 use crate::http::server::long_uri;
 use ringhold_client::bodies::SafeToStop;

@@ -14,8 +14,8 @@ use ringhold_types::slot::Slot;
 use tokio::time::Instant;
 
 use super::colocation::ask_home;
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State};
 use crate::http::server::body::ResponseBody;
 use ringhold_host::random::random_u64;

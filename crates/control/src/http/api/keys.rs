@@ -20,7 +20,7 @@ use ringhold_wire::http::path::KeyPath;
 
 use super::cluster_keys::{clear_cluster_keys, cluster_key_page};
 use super::operations::{Operation, Subject};
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::query::Query;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::http::server::long_uri;

@@ -8,7 +8,7 @@ use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
 use ringhold_shard::access::Access;
 use ringhold_types::slot::{SLOTS, Slot};
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use ringhold_client::bodies;
 use ringhold_client::bodies::{HotKeys, KeyField, Load, LoadRates, Rates};

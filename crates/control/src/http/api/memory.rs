@@ -15,7 +15,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_wire::resp::table::CommandId;
 use serde_json::json;
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::query::Query;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::key_memory::{Measurement, Request};

@@ -22,7 +22,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
 use super::monitoring::{cluster_facts, own_facts};
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, text_reply};
 use crate::monitoring::diagnosis::Facts;
 use crate::monitoring::usage;

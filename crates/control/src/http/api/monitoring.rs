@@ -6,9 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::http::request::Parts;
 use ringhold_types::id::NamespaceId;
-use serde::de::DeserializeOwned;
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply, no_content};
 use crate::monitoring::condition::Condition;
 use crate::monitoring::diagnosis::Facts;
@@ -24,28 +23,6 @@ const SLOW_LOG_LIMIT: u16 = 128;
 const SLOW_LOG_LIMIT_MAX: u16 = 500;
 /// A step is served this long after its end, by when every node has recorded it.
 const STEP_DELAY_MS: u64 = 500;
-
-impl State {
-    /// Returns the report of each node by name, and the names of the live nodes that gave none.
-    pub(super) async fn collect<R: DeserializeOwned>(
-        &self,
-        kind: &str,
-        number: u64,
-    ) -> (BTreeMap<String, R>, Vec<String>) {
-        let number = number.to_string();
-        let args = ["CLUSTER", "REPORT", kind, &number].map(str::as_bytes);
-        let (mut replies, mut reports) = (self.query_each_node(&args).await, BTreeMap::new());
-        for (name, texts) in replies.nodes {
-            match texts.first().and_then(|text| serde_json::from_slice(text).ok()) {
-                Some(report) => drop(reports.insert(name, report)),
-                None => replies.unreported.push(name),
-            }
-            // Other connections share this thread.
-            tokio::task::yield_now().await;
-        }
-        (reports, replies.unreported)
-    }
-}
 
 pub(crate) async fn report_health(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, parts, .. } = call;

@@ -7,7 +7,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_shard::access::Access;
 use ringhold_types::id::{Member, NodeId};
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use ringhold_client::bodies::{Engine, Listeners, Node, NodeHealth, NodeMemory};
 use ringhold_server::status::{VoterStatus, cluster_node, state_name};

@@ -21,7 +21,7 @@ use super::cluster_change::{Change, has_other_data_nodes};
 use super::move_progress::{Phase, slot_lens};
 use super::operations::{Operation, Subject};
 use super::rebalance::{preview_or_start, warnings_about};
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State};
 use ringhold_client::bodies::{NewNode, NodeChange};
 

@@ -6,7 +6,7 @@ use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, text_reply};
 use crate::http::table;
 use crate::http::table::{Body, Kind, Location, Parameter, Route};
@@ -122,8 +122,8 @@ fn request_schemas() -> Map<String, Value> {
     generator.subschema_for::<super::balancer::BalancerChange>();
     generator.subschema_for::<super::batch::Batch>();
     generator.subschema_for::<super::commands::Body>();
-    generator.subschema_for::<super::namespace_settings::SettingsBody>();
-    generator.subschema_for::<super::settings::ClusterChange>();
+    generator.subschema_for::<crate::admin::namespace_settings::SettingsBody>();
+    generator.subschema_for::<crate::admin::settings::ClusterChange>();
     generator.subschema_for::<Manifest>();
     generator.take_definitions(true)
 }

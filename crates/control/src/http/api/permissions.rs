@@ -6,8 +6,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::table::CommandId;
 
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, json_reply};
 use ringhold_client::bodies::Permissions;
 

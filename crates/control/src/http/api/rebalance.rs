@@ -12,7 +12,7 @@ use ringhold_types::slot::Slot;
 use super::cluster_change::Change;
 use super::move_progress::{SlotLens, slot_lens};
 use super::nodes::start_change;
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::query::Query;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use crate::monitoring::NodeFigures;

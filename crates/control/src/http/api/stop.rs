@@ -5,7 +5,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::stops::StopScope;
 
-use crate::http::problem::Problem;
+use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, State, json_reply};
 use ringhold_client::bodies::Stopping;
 

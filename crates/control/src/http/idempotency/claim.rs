@@ -19,8 +19,8 @@ use ringhold_types::id::NamespaceId;
 use tokio::time::{sleep, timeout};
 
 use super::{is_fill_lease, mark_ignored};
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
-use crate::http::problem::Problem;
 use crate::http::routes::{Call, Reply, State};
 use crate::http::server::long_uri;
 use crate::http::table::Handler;

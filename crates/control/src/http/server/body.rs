@@ -62,12 +62,6 @@ impl ResponseBody {
         }
     }
 
-    /// Takes the bytes of a body that was built with one [`Self::push`].
-    pub(crate) fn into_bytes(mut self) -> Vec<u8> {
-        let Some(Chunk::Bytes(bytes)) = self.parts.pop_front() else { return Vec::new() };
-        bytes.into()
-    }
-
     /// Appends a range of a large value. Its pages stay charged to the store until they are sent.
     pub(crate) fn push_large(&mut self, value: Arc<Large>, start: usize, len: usize) {
         if len > 0 {

@@ -25,10 +25,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body_budget::Reservation;
 use super::upload::Upload;
+use crate::admin::problem::Problem;
 use crate::http::access::principal;
 use crate::http::idempotency::IdempotencyKey;
-use crate::http::local_dispatch::plain_head;
-use crate::http::problem::Problem;
+use crate::http::key_dispatch::plain_head;
 use crate::http::routes::State;
 use ringhold_server::worker::slow_client::time_max;
 
@@ -218,7 +218,7 @@ impl<'s> BodyReader<'s> {
 
     /// Returns the next bytes, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
-        let State { shared, body_budget, .. } = self.state;
+        let shared = &self.state.shared;
         let upload_shortage = &shared.node.buffer_budget.upload_shortage;
         let mut seen_count = 0;
         upload_shortage.poll(&mut seen_count);
@@ -229,7 +229,7 @@ impl<'s> BodyReader<'s> {
             let Ok(next) = timeout_at(until.min(check_at), self.body.frame()).await else {
                 let is_in_the_way = match self.is_streamed {
                     true => upload_shortage.poll(&mut seen_count),
-                    false => self.len > 0 && body_budget.has_waiters(),
+                    false => self.len > 0 && self.state.body_budget.has_waiters(),
                 };
                 let (patience, idle_time) =
                     (&shared.node.buffer_budget.patience, self.last_read.elapsed());

@@ -4,7 +4,7 @@ use ringhold_node::auth::{KeyAccess, Permission};
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Audited, Body, Class, Kind, NAMESPACE, Needs, Route, Scope, query, route};
-use crate::http::api::{backup, cut, manifest, settings, stop};
+use crate::http::api::{backup, cluster, stop};
 
 const MANIFEST: &str = "/v1/cluster/manifest";
 const PATH: &str = "/v1/ns/{ns}/backup";
@@ -26,7 +26,7 @@ pub(super) const ROUTES: &[Route] = &[
         responses: &[(200, "the settings", Body::Json("Settings"))],
         problems: &[503],
         needs: Needs::Command(CommandId::Config, "get"),
-        ..route!("get", "/v1/cluster/settings", settings::settings)
+        ..route!("get", "/v1/cluster/settings", cluster::settings)
     },
     Route {
         id: "getManifest",
@@ -36,7 +36,7 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[503],
         needs: Needs::INFO,
         audited: Audited::IfFlag("users"),
-        ..route!("get", MANIFEST, manifest::manifest)
+        ..route!("get", MANIFEST, backup::manifest)
     },
     Route {
         id: "restoreManifest",
@@ -45,7 +45,7 @@ pub(super) const ROUTES: &[Route] = &[
         responses: &[(204, "applied", Body::None)],
         problems: &[409, 413, 503],
         needs: Needs::Other(Permission::Restore),
-        ..route!("post", MANIFEST, manifest::restore_manifest)
+        ..route!("post", MANIFEST, backup::restore_manifest)
     },
     Route {
         id: "backUpCluster",
@@ -59,7 +59,7 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[404, 409, 503],
         needs: Needs::Other(Permission::Backup),
         audited: Audited::AsBackup,
-        ..route!("get", "/v1/cluster/backup", cut::cluster_backup)
+        ..route!("get", "/v1/cluster/backup", backup::cluster_backup)
     },
     Route {
         id: "restoreEntries",

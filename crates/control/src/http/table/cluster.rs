@@ -3,7 +3,7 @@
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Body, Class, KEY, Kind, Needs, Parameter, Route, Scope, field, path, query, route};
-use crate::http::api::{balancer, cluster, events, fan_out, load, nodes, rebalance, settings};
+use crate::http::api::{balancer, cluster, events, fan_out, load, nodes, rebalance};
 
 const NODE: Parameter = path("id", "the node's id or name");
 const DRY_RUN: Parameter =
@@ -58,7 +58,7 @@ pub(super) const ROUTES: &[Route] = &[
         responses: CHANGE_RESPONSES,
         problems: &[413, 415, 503],
         needs: Needs::MANAGE,
-        ..route!("patch", "/v1/cluster", settings::change_cluster)
+        ..route!("patch", "/v1/cluster", cluster::change_cluster)
     },
     Route {
         id: "forceTakeover",

@@ -3,7 +3,7 @@
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Body, NAMESPACE, Needs, Route, Scope, route};
-use crate::http::api::{namespace_settings, namespaces};
+use crate::http::api::namespaces;
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -35,7 +35,7 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[409, 413, 415, 503, 507],
         needs: Needs::MANAGE,
         scope: Scope::Namespace,
-        ..route!("put", "/v1/ns/{ns}", namespace_settings::put)
+        ..route!("put", "/v1/ns/{ns}", namespaces::change_namespace)
     },
     Route {
         id: "changeNamespace",
@@ -46,7 +46,7 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[404, 409, 413, 415, 503, 507],
         needs: Needs::MANAGE,
         scope: Scope::Namespace,
-        ..route!("patch", "/v1/ns/{ns}", namespace_settings::patch)
+        ..route!("patch", "/v1/ns/{ns}", namespaces::change_namespace)
     },
     Route {
         id: "deleteNamespace",

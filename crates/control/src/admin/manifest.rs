@@ -1,4 +1,4 @@
-//! `/v1/cluster/manifest`: what a backup records besides the entries.
+//! Reads and applies a manifest: what a backup records besides the entries.
 
 use std::collections::BTreeMap;
 
@@ -6,83 +6,25 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::imports::Phase;
-use ringhold_cluster::map::libraries::LIBRARIES_LEN_MAX;
 use ringhold_cluster::map::namespaces::Unset;
-use ringhold_cluster::map::users::{RULES_LEN_MAX, USERS_MAX, UserChange};
-use ringhold_node::auth::{Permission, Target};
+use ringhold_cluster::map::users::{USERS_MAX, UserChange};
 use ringhold_node::authorize::change::{check_peer_ports, check_stored};
 use ringhold_node::state::NodeState;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::time::Now;
-use ringhold_wire::resp::table::CommandId;
 use serde_json::{Value, json};
 
-use super::namespaces;
+use super::problem::Problem;
 use super::settings::{ClusterChange, begin_settings};
-use crate::http::access::principal;
-use crate::http::problem::Problem;
-use crate::http::routes::{Call, Reply, State, json_reply, no_content};
+use super::{Admin, namespaces};
 use crate::monitoring::usage::Summary;
-use crate::persistence::backup::{Manifest, SlotResets, name_of};
+use crate::persistence::backup::{Manifest, SlotResets};
 use ringhold_server::status::settings_body;
 
-/// Maximum bytes of a manifest: all users and libraries, with a margin for their encodings.
-const BODY_LEN_MAX: usize = 2 * (USERS_MAX * RULES_LEN_MAX + LIBRARIES_LEN_MAX);
-
-pub(crate) async fn manifest(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, parts, query, .. } = call;
-    let mut manifest = read_manifest(state).await?;
-    match query.flag("users") {
-        Some(true) => {
-            state.require(Permission::of(CommandId::Acl, b"list"), Target::Nothing, parts)?;
-        }
-        Some(false) | None => manifest.users = None,
-    }
-    let [dump, restore] =
-        [&b"dump"[..], b"restore"].map(|it| Permission::of(CommandId::Function, it));
-    let is_allowed = |it| principal(parts).user.check(it, Target::Nothing).is_ok();
-    if ![Permission::Backup, dump, restore].into_iter().any(is_allowed) {
-        manifest.libraries = None;
-    }
-    // A backup must fail at a namespace that it cannot read, rather than leave it out.
-    if !is_allowed(Permission::Backup) {
-        manifest.namespaces.retain(|it| state.shows_namespace(name_of(it), parts));
-        manifest.flushes.retain(|name, _| state.shows_namespace(name, parts));
-        manifest
-            .unset
-            .iter_mut()
-            .for_each(|all| all.retain(|it, _| state.shows_namespace(it, parts)));
-    }
-    Ok(json_reply(&manifest))
-}
-
-pub(crate) async fn restore_manifest(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, parts, body, .. } = call;
-    let body = state
-        .read_buffered(body, BODY_LEN_MAX)
-        .await
-        .map_err(|error| error.problem("body-too-large", "the manifest is too long"))?;
-    let manifest: Manifest = serde_json::from_slice(&body.bytes).map_err(|it| bad_manifest(&it))?;
-    if manifest.users.is_some() && state.shared.node.may_lack_password() {
-        return Err(Problem::not_served());
-    }
-    if manifest.settings.is_some() || manifest.users.is_some() || !manifest.ended_imports.is_empty()
-    {
-        state.require(Permission::Manage, Target::Nothing, parts)?;
-    }
-    if manifest.libraries.is_some() {
-        principal(parts).user.check_library_restore().map_err(|it| state.deny(it, parts))?;
-    }
-    if manifest.users.is_some() {
-        state.require(Permission::of(CommandId::Acl, b"setuser"), Target::Nothing, parts)?;
-    }
-    apply_manifest(state, manifest).await
-}
-
-pub(crate) async fn read_manifest(state: &State) -> Result<Manifest, Problem> {
-    let (summaries, unreported) = state.collect::<Summary>("summary", 0).await;
-    let (node, map) = (&state.shared.node, &state.view()?.map);
+pub(crate) async fn read_manifest(admin: &Admin) -> Result<Manifest, Problem> {
+    let (summaries, unreported) = admin.collect::<Summary>("summary", 0).await;
+    let (node, map) = (&admin.shared.node, &admin.view()?.map);
     let limits = map.nodes().filter(|(_, it)| it.is_live_data_node()).map(|(_, record)| {
         summaries
             .get(record.name.as_str())
@@ -94,39 +36,39 @@ pub(crate) async fn read_manifest(state: &State) -> Result<Manifest, Problem> {
             / nodes.min(map.settings.replicas.into()).max(1),
         evictions: summaries.into_values().map(|it| (it.run_id, it.evicted)).collect(),
         unreported,
-        ..local_manifest(node, map, state.now())
+        ..local_manifest(node, map, admin.now())
     })
 }
 
-pub(crate) async fn apply_manifest(state: &State, manifest: Manifest) -> Result<Reply, Problem> {
-    let map = &state.view()?.map;
+pub(crate) async fn apply_manifest(admin: &Admin, manifest: Manifest) -> Result<(), Problem> {
+    let map = &admin.view()?.map;
     let payload = manifest.library_payload().map_err(|why| bad_manifest(&why))?;
-    let users = checked_users(state, &manifest.users.unwrap_or_default(), map)
+    let users = checked_users(admin, &manifest.users.unwrap_or_default(), map)
         .map_err(|why| bad_manifest(&why))?;
     if let Some(payload) = payload {
-        restore_libraries(state, &payload).await?;
+        restore_libraries(admin, &payload).await?;
     }
     if let Some(settings) = manifest.settings {
-        restore_settings(state, settings, map).await?;
+        restore_settings(admin, settings, map).await?;
     }
-    restore_ended_imports(state, &manifest.ended_imports).await?;
+    restore_ended_imports(admin, &manifest.ended_imports).await?;
     for mut change in users {
         while let Some(view) =
-            state.shared.status.view().filter(|it| !it.map.users.reflects(&change))
+            admin.shared.status.view().filter(|it| !it.map.users.reflects(&change))
         {
             change.as_of = view.map.users.ver;
-            state
+            admin
                 .propose(&Command::SetUsers { change: change.clone() }, |map| {
                     map.users.ver != change.as_of
                 })
                 .await?;
         }
     }
-    Ok(no_content())
+    Ok(())
 }
 
 fn checked_users(
-    state: &State,
+    admin: &Admin,
     users: &BTreeMap<String, String>,
     map: &Map,
 ) -> Result<Vec<UserChange>, String> {
@@ -135,7 +77,7 @@ fn checked_users(
     if map.users.rules.len() + new_count > USERS_MAX {
         return Err(format!("the cluster would have more than {USERS_MAX} users"));
     }
-    let node = &state.shared.node;
+    let node = &admin.shared.node;
     let changes = users.iter().filter_map(|(name, it)| check_stored(name, it, node).transpose());
     let changes: Vec<UserChange> = changes.collect::<Result<_, _>>()?;
     let stored = changes.iter().filter_map(|it| it.names.first().cloned().zip(it.rules.clone()));
@@ -145,24 +87,24 @@ fn checked_users(
 
 /// Keeps a new import from undoing the writes that followed a cut-over.
 async fn restore_ended_imports(
-    state: &State,
+    admin: &Admin,
     ended: &BTreeMap<String, bool>,
 ) -> Result<(), Problem> {
     for (name, is_completed) in ended {
-        let Some(namespace) = state.shared.node.namespaces.id_of(name) else { continue };
+        let Some(namespace) = admin.shared.node.namespaces.id_of(name) else { continue };
         let phase = if *is_completed { Phase::Ending } else { Phase::Stopped };
         let command = Command::NoteEndedImport { namespace, phase };
         // A node of the last release could not read the command.
-        if state.view()?.map.has_version_6() {
-            state.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
+        if admin.view()?.map.has_version_6() {
+            admin.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
         }
     }
     Ok(())
 }
 
-async fn restore_libraries(state: &State, payload: &[u8]) -> Result<(), Problem> {
+async fn restore_libraries(admin: &Admin, payload: &[u8]) -> Result<(), Problem> {
     let command = [b"FUNCTION", &b"RESTORE"[..], payload, b"REPLACE"];
-    match state.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
+    match admin.command(NamespaceId::DEFAULT, &command).await.trim_ascii_end() {
         b"+OK" => Ok(()),
         reply => match reply.strip_prefix(b"-ERR ") {
             Some(why) => Err(bad_manifest(&String::from_utf8_lossy(why))),
@@ -171,14 +113,14 @@ async fn restore_libraries(state: &State, payload: &[u8]) -> Result<(), Problem>
     }
 }
 
-async fn restore_settings(state: &State, settings: Value, map: &Map) -> Result<(), Problem> {
+async fn restore_settings(admin: &Admin, settings: Value, map: &Map) -> Result<(), Problem> {
     let change: ClusterChange = serde_json::from_value(settings).map_err(|it| bad_manifest(&it))?;
     if let Some(count) = change.min_insync.filter(|it| usize::from(*it) > map.data_node_count()) {
         let detail = format!("the backup has min_insync={count}: start that many nodes first");
         return Err(Problem::new(409, "bad-setting", &detail));
     }
-    for command in begin_settings(state, &change).await? {
-        state.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
+    for command in begin_settings(admin, &change).await? {
+        admin.propose(&command, |map| !map.is_changed_by(0, &command)).await?;
     }
     Ok(())
 }

@@ -8,8 +8,8 @@ use ringhold_types::size::ByteSize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::http::problem::Problem;
-use crate::http::routes::State;
+use super::Admin;
+use super::problem::Problem;
 
 /// The JSON form of a layout.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -79,14 +79,14 @@ impl LayoutSettings {
 
 /// Fails if the cluster's nodes cannot have these settings.
 pub(super) fn check_layout(
-    state: &State,
+    admin: &Admin,
     wanted: LayoutSettings,
     quota: Option<u64>,
 ) -> Result<(), Problem> {
     if wanted == LayoutSettings::default() {
         return Ok(());
     }
-    let view = state.view()?;
+    let view = admin.view()?;
     if wanted.isolation == Isolation::Full && wanted.cross_slot != CrossSlot::Allow {
         let detail = "full isolation needs transactions across slots: set \
             cross_slot_transactions to allow, or isolation to slot";
@@ -97,7 +97,7 @@ pub(super) fn check_layout(
     let others = view.map.nodes().filter(|(id, it)| *id != view.me.node && it.is_live_data_node());
     let limits = others.map(|(_, it)| it.announced.memory.max(view.map.memory));
     let is_data_node = view.map.node(view.me.node).is_some_and(|it| it.is_live_data_node());
-    let least = limits.chain(is_data_node.then(|| state.shared.node.budget.limit())).min();
+    let least = limits.chain(is_data_node.then(|| admin.shared.node.budget.limit())).min();
     let Some(least) = least.filter(|it| quota > *it) else { return Ok(()) };
     let detail = format!(
         "every data node must be able to hold a single namespace, and the smallest has {}: \
@@ -108,28 +108,28 @@ pub(super) fn check_layout(
 }
 
 /// Changes an empty namespace to the other layout.
-pub(super) async fn change_layout(state: &State, namespace: &Namespace) -> Result<(), Problem> {
+pub(super) async fn change_layout(admin: &Admin, namespace: &Namespace) -> Result<(), Problem> {
     // The vote would find keys too, but it interrupts the namespace's requests.
-    check_empty(state, namespace).await?;
-    let (id, view) = (namespace.id, state.view()?);
+    check_empty(admin, namespace).await?;
+    let (id, view) = (namespace.id, admin.view()?);
     if view.map.home(id).is_some() == namespace.is_single {
         let as_of = view.map.idx;
         let command = Command::Layout { namespace: id, change: LayoutChange::Begin { as_of } };
         let is_over =
             |map: &Map| map.layout(id).is_some_and(|it| it.ver > as_of && it.vote.is_none());
-        state.propose(&command, is_over).await?;
+        admin.propose(&command, is_over).await?;
     }
-    if state.shared.node.layouts().home(id).is_some() != namespace.is_single {
+    if admin.shared.node.layouts().home(id).is_some() != namespace.is_single {
         return Ok(());
     }
-    check_empty(state, namespace).await?;
+    check_empty(admin, namespace).await?;
     let detail = "not every node confirmed that the namespace is empty: stop its writers, check \
          GET /v1/cluster and retry";
     Err(Problem::new(503, "layout-unchanged", detail))
 }
 
-async fn check_empty(state: &State, Namespace { id, name, .. }: &Namespace) -> Result<(), Problem> {
-    if state.count_keys(*id).await.ok_or_else(Problem::not_served)? == 0 {
+async fn check_empty(admin: &Admin, Namespace { id, name, .. }: &Namespace) -> Result<(), Problem> {
+    if admin.count_keys(*id).await.ok_or_else(Problem::not_served)? == 0 {
         return Ok(());
     }
     let detail = format!(

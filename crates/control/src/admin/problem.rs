@@ -1,15 +1,11 @@
-//! The failure of a request, as plain data. [`Problem::reply`] renders it (RFC 9457).
+//! The failure of a request, as plain data. Its JSON form follows RFC 9457.
 
-use hyper::StatusCode;
-use hyper::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use ringhold_node::authorize::http::AccessError;
 use ringhold_node::commands::http::not_served;
 use ringhold_node::state::NodeState;
 use ringhold_wire::http::decode::Refusal;
 use ringhold_wire::http::encode::{ProblemDetails, problem};
 use serde_json::Value;
-
-use super::routes::{Reply, text_reply};
 
 /// The reason why a request failed. Its response carries it as an extension.
 #[derive(Clone, Debug)]
@@ -72,19 +68,6 @@ impl Problem {
         let mut json: Value = serde_json::from_str(&text).unwrap_or_default();
         json["outcome"] = "unknown".into();
         json.to_string()
-    }
-
-    pub(crate) fn reply(self, node: &NodeState) -> Reply {
-        let mut reply = text_reply("application/problem+json", self.json(node));
-        *reply.status_mut() =
-            StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        reply.headers_mut().extend(match self.status {
-            401 => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
-            429 | 503 => Some((RETRY_AFTER, HeaderValue::from_static("1"))),
-            _ => None,
-        });
-        reply.extensions_mut().insert(self);
-        reply
     }
 }
 

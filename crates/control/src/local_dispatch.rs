@@ -1,61 +1,34 @@
-//! Executes key requests with the same code that the workers use.
-//!
-//! A request that arrives through the control plane, or from within this process, is encoded in the
-//! plain form that workers parse and executed in a request batch. Its response is then parsed back.
-//! The behavior of the key routes is therefore defined in one place.
+//! Executes requests that do not come through a worker, with the same code that the workers use.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use hyper::body::Bytes;
-use hyper::header::{
-    CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, IF_MATCH, IF_NONE_MATCH,
-};
-use hyper::http::request::Parts;
-use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_node::authorize::http::Principal;
-use ringhold_node::connection::large_value::Body;
 use ringhold_node::dispatch::events::{AllSessions, Events};
 use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::dispatch::{READ_LEN, RequestBatch, Sessions};
+use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::session::{NextAction, Progress, Session};
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
 use ringhold_shard::client_registry::ClientEntry;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
-use ringhold_wire::http::encode::Head;
-use ringhold_wire::http::response::{Decoder, RequestMethod};
 use ringhold_wire::resp::command::command;
+use ringhold_wire::resp::reply::Limits;
 
-use super::access::principal;
-use super::problem::Problem;
-use super::routes::{Reply, State};
-use super::server::body::ResponseBody;
-use super::server::long_uri;
 use ringhold_host::clock::{Clock, SharedClock};
 use ringhold_server::peer::mailbox::{Mail, Mailbox};
 use ringhold_server::shards::check_clock;
 use ringhold_server::shared::Shared;
 
-/// Request headers that affect key requests.
-const FIELDS: [HeaderName; 8] = [
-    CONTENT_ENCODING,
-    CONTENT_RANGE,
-    CONTENT_TYPE,
-    IF_MATCH,
-    IF_NONE_MATCH,
-    HeaderName::from_static("ringhold-fill-lease"),
-    HeaderName::from_static(ringhold_request::client_request::HEADER),
-    HeaderName::from_static("ringhold-ttl"),
-];
-
+/// Decoder limits for replies to internal commands, which are trusted.
+pub(crate) const LIMITS: Limits =
+    Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 /// Polling interval while waiting for all in-flight requests to finish.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum interval between checks of a waiting request, even if no event arrives.
@@ -272,12 +245,12 @@ impl LocalDispatcher {
     }
 
     /// Processes messages from other members and from the shards.
-    pub(super) fn process_messages(&self, mailbox: &Mailbox) {
+    pub(crate) fn process_messages(&self, mailbox: &Mailbox) {
         self.worker.lock().process_messages(mailbox, &self.shared);
     }
 
     /// Reports the settled requests while no batch does. Never returns.
-    pub(super) async fn report_settled(self: Arc<Self>) {
+    pub(crate) async fn report_settled(self: Arc<Self>) {
         let Shared { shards, node, .. } = &*self.shared;
         loop {
             tokio::time::sleep(SETTLEMENT_INTERVAL).await;
@@ -298,7 +271,7 @@ impl LocalDispatcher {
     }
 
     /// Waits until no request is in flight.
-    pub(super) async fn await_idle(&self) {
+    pub(crate) async fn await_idle(&self) {
         while self.in_flight() > 0 {
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }
@@ -393,8 +366,8 @@ impl RequestHandle {
     }
 
     /// Like [`Self::response`], but a blocking command makes no attempt once the client is `gone`.
-    pub(super) async fn response_unless(self, gone: impl Future<Output = ()>) -> RequestOutput {
-        if super::until(pin!(gone), async { while self.advance().await {} }).await.is_none() {
+    pub(crate) async fn response_unless(self, gone: impl Future<Output = ()>) -> RequestOutput {
+        if until(pin!(gone), async { while self.advance().await {} }).await.is_none() {
             return self.take();
         }
         if let Some(entry) = self.local.worker.lock().requests.entry(self.idx) {
@@ -419,7 +392,7 @@ impl RequestHandle {
 
     /// Waits for an event of a subscribed session, and runs the session. Returns false if it has
     /// been closed, or if `canceled` completes first.
-    pub(super) async fn await_pushes(&self, canceled: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn await_pushes(&self, canceled: impl Future<Output = ()>) -> bool {
         let mut canceled = pin!(canceled);
         let is_open = poll_fn(|context| {
             if canceled.as_mut().poll(context).is_ready() {
@@ -487,114 +460,15 @@ impl RequestHandle {
     }
 }
 
-impl State {
-    /// Executes a key request as a worker would. `pages` holds the body if the store already has
-    /// it.
-    pub(super) async fn serve(
-        &self,
-        parts: &Parts,
-        body: &[u8],
-        pages: Option<Body>,
-    ) -> Result<Reply, Problem> {
-        let mut head = plain_head(parts, pages.as_ref().map_or(body.len(), Body::len));
-        if pages.is_none()
-            && let Some(tag) = self.key_request_tag(parts, &head, body)
-        {
-            tag.add_header(&mut head, 0);
-        }
-        let session = pages.map_or_else(Session::http_internal, Session::http_with_body);
-        let request = self.local.serve(session.on_behalf_of(principal(parts)), [&head, body]);
-        parse_response(request.response().await, head.starts_with(b"HEAD "))
-            .ok_or_else(|| Problem::new(500, "internal", "failed to parse the internal response"))
-    }
-
-    /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
-    pub(crate) async fn command(&self, namespace: NamespaceId, args: &[&[u8]]) -> Vec<u8> {
-        self.local.command(namespace, args).await
-    }
-
-    /// Like [`Self::command`] for a pipeline. Returns the replies one after another.
-    pub(super) async fn commands(
-        &self,
-        namespace: NamespaceId,
-        commands: &[[&[u8]; 4]],
-    ) -> Vec<u8> {
-        let session = self.local.serve(self.local.own_session(namespace), [&[], &[]]);
-        let mut commands = commands
-            .iter()
-            .map(|args| {
-                let mut bytes = Vec::new();
-                command(&mut bytes, args);
-                bytes
-            })
-            .collect::<Vec<_>>()
-            .into_iter()
-            .peekable();
-        loop {
-            if let Some(mut bytes) = commands.next_if(|_| session.accepts_input()) {
-                while let Some(more) = commands.next_if(|it| bytes.len() + it.len() <= READ_LEN) {
-                    bytes.extend_from_slice(&more);
-                }
-                session.feed(&bytes);
-            } else if !session.advance().await {
-                return session.take().bytes;
-            }
-            // Other connections share this thread.
-            tokio::task::yield_now().await;
-        }
-    }
-}
-
-/// Parses a request's output into a hyper response.
-fn parse_response(RequestOutput { bytes, large }: RequestOutput, is_head: bool) -> Option<Reply> {
-    let method = if is_head { RequestMethod::Head } else { RequestMethod::Other };
-    let read = Decoder::new().decode(&bytes, method).ok().flatten()?;
-    let mut response = Response::new(ResponseBody::default());
-    *response.status_mut() = StatusCode::from_u16(read.status).ok()?;
-    let mut is_valid = true;
-    let fields = read.fields(|name, value| {
-        let name = HeaderName::from_bytes(name.as_bytes());
-        let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) else {
-            is_valid = false;
-            return;
-        };
-        if name != CONNECTION && (name != CONTENT_LENGTH || is_head) {
-            response.headers_mut().append(name, value);
-        }
-    });
-    if fields.is_err() || !is_valid {
-        return None;
-    }
-    let head_len = read.bytes.len();
-    let buffer = Bytes::from(bytes);
-    let mut at = head_len;
-    for (place, insert) in large {
-        response.body_mut().push(buffer.slice(at..place));
-        response.body_mut().push_large(insert.value, insert.start, insert.len);
-        at = place;
-    }
-    response.body_mut().push(buffer.slice(at..));
-    Some(response)
-}
-
-/// Returns the target host. The authority in the request line, or the HTTP/2 `:authority`, takes
-/// precedence over `Host` (RFC 9112, 3.2.2).
-pub(super) fn host_of(parts: &Parts) -> Option<&[u8]> {
-    let authority = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
-    authority.or_else(|| parts.headers.get(HOST).map(HeaderValue::as_bytes))
-}
-
-/// Encodes the request head in the plain form that workers parse.
-pub(super) fn plain_head(parts: &Parts, body_len: usize) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut head = Head::request(&mut bytes, parts.method.as_str(), long_uri::target(parts));
-    head.number("content-length", u64::try_from(body_len).unwrap_or(u64::MAX));
-    head.field("host", host_of(parts).unwrap_or_default());
-    for name in FIELDS {
-        for value in parts.headers.get_all(&name) {
-            head.field(name.as_str(), value.as_bytes());
-        }
-    }
-    head.end();
-    bytes
+/// Runs `work`, or returns `None` if `limit` completes first.
+pub(crate) async fn until<F: Future>(
+    mut work: Pin<&mut F>,
+    limit: impl Future,
+) -> Option<F::Output> {
+    let mut limit = pin!(limit);
+    poll_fn(|context| match work.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => limit.as_mut().poll(context).map(|_| None),
+    })
+    .await
 }

@@ -12,9 +12,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
+use super::Admin;
 use super::namespace_settings::SettingsBody;
-use crate::http::problem::Problem;
-use crate::http::routes::State;
+use super::problem::Problem;
 
 /// The shortest time between two checks for complete samples.
 const TRAINING_PERIOD: Duration = Duration::from_millis(250);
@@ -42,12 +42,12 @@ pub(super) enum Reads {
 
 /// Returns the settings after `change`, unless the namespace has them already.
 pub(super) fn check_caching(
-    state: &State,
+    admin: &Admin,
     name: &str,
     change: &SettingsBody,
     ack: AckMode,
 ) -> Result<Option<Caching>, Problem> {
-    let node = &state.shared.node;
+    let node = &admin.shared.node;
     let namespace = node.namespaces.get(name);
     let current = namespace.as_ref().map(|it| node.layouts().caching(it.id)).unwrap_or_default();
     let prefixes =
@@ -75,7 +75,7 @@ pub(super) fn check_caching(
         Err(Problem::bad_parameter(&detail))
     } else if current.is_compressed
         && !wanted.is_compressed
-        && !namespace.is_none_or(|it| fits_raw(state, &it))
+        && !namespace.is_none_or(|it| fits_raw(admin, &it))
     {
         let detail = "the entries may not be evicted, and would not fit without compression: \
                       delete some, or raise --memory or the quota first";
@@ -87,8 +87,8 @@ pub(super) fn check_caching(
 
 /// Returns whether the next transfer or restore would keep all that must be kept. This node
 /// stands for the others, so it leaves a margin.
-fn fits_raw(state: &State, namespace: &Namespace) -> bool {
-    let (shards, budget) = (&state.shared.shards, &state.shared.node.budget);
+fn fits_raw(admin: &Admin, namespace: &Namespace) -> bool {
+    let (shards, budget) = (&admin.shared.shards, &admin.shared.node.budget);
     let growth = saved_bytes(shards, |it| it == namespace.id);
     let own: u64 = (0..shards.count())
         .map(|idx| shards.read(idx).store().namespace_usage(namespace.id).1)
@@ -101,12 +101,12 @@ fn fits_raw(state: &State, namespace: &Namespace) -> bool {
 }
 
 /// Trains dictionaries on a thread of their own, and logs damaged values. Never returns.
-pub(crate) async fn train_dictionaries(state: Arc<State>) {
-    let (trainers, mut logged_count) = (&state.shared.node.trainers, 0);
+pub(crate) async fn train_dictionaries(admin: Arc<Admin>) {
+    let (trainers, mut logged_count) = (&admin.shared.node.trainers, 0);
     loop {
-        let began = state.now().instant;
+        let began = admin.now().instant;
         if trainers.is_due() {
-            let shared = Arc::clone(&state.shared);
+            let shared = Arc::clone(&admin.shared);
             drop(tokio::task::spawn_blocking(move || shared.node.trainers.train()).await);
         }
         let count = trainers.counts.damaged.load(Relaxed);
@@ -116,7 +116,7 @@ pub(crate) async fn train_dictionaries(state: Arc<State>) {
                  host's memory, and restart the node to use other replicas"
             );
         }
-        let rest = state.now().instant.since(began) * TRAINING_REST_FACTOR;
+        let rest = admin.now().instant.since(began) * TRAINING_REST_FACTOR;
         tokio::time::sleep(rest.max(TRAINING_PERIOD)).await;
     }
 }

@@ -1,9 +1,8 @@
-//! `PUT` and `PATCH /v1/ns/{ns}`, which both become one [`Patch`] of the map.
+//! Creates a namespace or changes its settings, with one [`Patch`] of the map.
 //!
 //! A change of the layout needs a vote, so it is a step of its own.
 
-use hyper::StatusCode;
-use ringhold_client::bodies::Ack;
+use ringhold_client::bodies::{self, Ack};
 use ringhold_cluster::map::command::{Command, database};
 use ringhold_cluster::map::namespaces::Patch;
 use ringhold_cluster::map::{AckMode, Map};
@@ -11,20 +10,18 @@ use ringhold_node::namespaces::{Namespace, NamespacePolicy};
 use ringhold_store::entry::UpdateError;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::http::decode::TTL_MAX;
-use ringhold_wire::http::path::decode_name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 use tokio::time::timeout;
 
 use super::caching::{Compression, Reads, check_caching};
-use super::cluster::COMMIT_TIMEOUT;
-use super::colocation::{check_colocation, settings_of};
+use super::json::{JsonDuration, JsonSize, parse_json};
 use super::layouts::{CrossSlot, Isolation, Layout, LayoutSettings, change_layout, check_layout};
-use super::namespaces::{configure_shards, namespace_body, namespace_problem};
-use crate::http::problem::Problem;
-use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
-use crate::http::routes::{Call, Reply, State, json_reply};
-use ringhold_client::bodies;
+use super::namespaces::{
+    check_colocation, colocation_of, configure_shards, namespace_body, namespace_problem,
+};
+use super::problem::Problem;
+use super::{Admin, COMMIT_TIMEOUT};
 use ringhold_host::random::random_u64;
 
 /// A valid body, for error responses.
@@ -35,7 +32,7 @@ const EXAMPLE: &str = r#"{"quota":"64MiB","default_ttl":"5m","eviction":true,"ac
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NamespaceSettings")]
-pub(super) struct SettingsBody {
+pub(crate) struct SettingsBody {
     #[serde(default, deserialize_with = "given")]
     quota: Option<Option<JsonSize>>,
     #[serde(default, deserialize_with = "given")]
@@ -93,35 +90,29 @@ pub(crate) enum Omitted {
     Keep,
 }
 
+/// A namespace after a [`change`].
+pub(crate) struct Changed {
+    pub(crate) namespace: bodies::Namespace,
+    pub(crate) is_new: bool,
+}
+
 /// Deserializes a field for which null differs from its absence.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
-/// Creates a namespace or replaces its settings.
-pub(crate) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
-    let body = call.state.json_body(call.parts, call.body, SETTINGS_LEN_MAX).await?;
-    change(call.state, &decode_name(call.name), &body.bytes, Omitted::Reset).await
-}
-
-/// Changes the given settings of a namespace.
-pub(crate) async fn patch(call: Call<'_>) -> Result<Reply, Problem> {
-    let body = call.state.json_body(call.parts, call.body, SETTINGS_LEN_MAX).await?;
-    change(call.state, &decode_name(call.name), &body.bytes, Omitted::Keep).await
-}
-
-/// Applies the settings in `json`, and responds with those in effect.
+/// Applies the settings in `json`.
 pub(crate) async fn change(
-    state: &State,
+    admin: &Admin,
     name: &str,
     json: &[u8],
     omitted: Omitted,
-) -> Result<Reply, Problem> {
+) -> Result<Changed, Problem> {
     let (mut body, node) =
-        (parse(name, if json.is_empty() { b"{}" } else { json })?, &state.shared.node);
+        (parse(name, if json.is_empty() { b"{}" } else { json })?, &admin.shared.node);
     // A concurrent request may delete the namespace at any time.
     let current = || node.namespaces.get(name).ok_or_else(Problem::no_such_namespace);
-    let (before, view) = (current().ok(), state.view()?);
+    let (before, view) = (current().ok(), admin.view()?);
     let old_layout = before.as_ref().map(LayoutSettings::of).unwrap_or_default().layout;
     let layout = body.layout.unwrap_or(old_layout);
     let is_volatile = body.eviction_policy.as_ref().is_some_and(|it| it.starts_with("volatile-"));
@@ -131,7 +122,7 @@ pub(crate) async fn change(
     if omitted == Omitted::Reset {
         body.reset_omitted(before.as_ref(), &view.map);
     }
-    let config = &state.shared.config;
+    let config = &admin.shared.config;
     // Until an upgrade is finished, only a database can follow the policy.
     let protects_namespaces = config.protects_namespaces
         || !view.map.has_version_6() && !node.namespaces.policy().evicts();
@@ -150,34 +141,30 @@ pub(crate) async fn change(
         if omitted == Omitted::Keep {
             current()?;
         }
-        checked_patch(state, map, name, &body)
+        checked_patch(admin, map, name, &body)
     };
     patch_for(&view.map)?;
     if let Some(edit) = &body.colocation_edit {
-        let settings = body.colocation.clone().or_else(|| settings_of(before.as_ref()?.id, node));
+        let settings = body.colocation.clone().or_else(|| colocation_of(before.as_ref()?.id, node));
         edit.check(&settings.unwrap_or_default()).map_err(|why| Problem::bad_parameter(&why))?;
     }
     // The layout goes first, so that nothing else changes if it is refused.
     if let Some(namespace) = before.as_ref().filter(|_| layout != old_layout) {
-        change_layout(state, namespace).await?;
+        change_layout(admin, namespace).await?;
     }
-    timeout(COMMIT_TIMEOUT, commit(state, patch_for))
+    timeout(COMMIT_TIMEOUT, commit(admin, patch_for))
         .await
         .map_err(|_| Problem::commit_timed_out())??;
     if before.is_none() && body.layout.is_some() && LayoutSettings::of(&current()?).layout != layout
     {
-        change_layout(state, &current()?).await?;
+        change_layout(admin, &current()?).await?;
     }
     let namespace = current()?;
     if before.is_some() || namespace.policy != NamespacePolicy::default() {
         // Keep the namespace: it may already be in use on other nodes.
-        configure_shards(state, &namespace).await.map_err(out_of_memory)?;
+        configure_shards(admin, &namespace).await.map_err(out_of_memory)?;
     }
-    let mut reply = json_reply(&namespace_body(state, &namespace).await);
-    if before.is_none() {
-        *reply.status_mut() = StatusCode::CREATED;
-    }
-    Ok(reply)
+    Ok(Changed { namespace: namespace_body(admin, &namespace).await, is_new: before.is_none() })
 }
 
 impl SettingsBody {
@@ -221,12 +208,12 @@ fn parse(name: &str, text: &[u8]) -> Result<SettingsBody, Problem> {
 
 /// Checks the settings that the namespace would have after `body`, and returns the patch for them.
 fn checked_patch(
-    state: &State,
+    admin: &Admin,
     map: &Map,
     name: &str,
     body: &SettingsBody,
 ) -> Result<Patch, Problem> {
-    let node = &state.shared.node;
+    let node = &admin.shared.node;
     let quota = body.quota.map(|it| it.map(|JsonSize(size)| size.of(node.budget.limit())));
     let min = node.geometry.quota_min();
     if quota.flatten().is_some_and(|quota| quota < min) {
@@ -246,11 +233,11 @@ fn checked_patch(
         cross_slot: body.cross_slot_transactions.unwrap_or(current.cross_slot),
         isolation: body.isolation.unwrap_or(current.isolation),
     };
-    check_layout(state, wanted, quota.unwrap_or_else(|| policy?.quota))?;
-    let colocation = check_colocation(state, name, body)?;
+    check_layout(admin, wanted, quota.unwrap_or_else(|| policy?.quota))?;
+    let colocation = check_colocation(admin, name, body)?;
     let ack = body.ack.map(|it| it.map(AckMode::from));
     let ack_in_effect = ack.unwrap_or_else(|| Some(policy?.ack)).unwrap_or(map.ack);
-    let caching = check_caching(state, name, body, ack_in_effect)?;
+    let caching = check_caching(admin, name, body, ack_in_effect)?;
     // Reads from a replica need `strict`, so the mode must not follow the cluster's.
     let caching_in_effect = caching.as_ref().or_else(|| map.caching().get(&namespace?.id));
     let is_ack_fixed = caching_in_effect.is_some_and(|it| it.reads_nearest);
@@ -269,24 +256,24 @@ fn checked_patch(
 
 /// Commits the patch for the newest map, and starts again if another change comes first.
 async fn commit(
-    state: &State,
+    admin: &Admin,
     patch_for: impl Fn(&Map) -> Result<Patch, Problem>,
 ) -> Result<(), Problem> {
-    let _turn = state.namespace_turn.lock().await;
+    let _turn = admin.namespace_turn.lock().await;
     loop {
-        let view = state.view()?;
+        let view = admin.view()?;
         let patch = Box::new(patch_for(&view.map)?);
         let after = view.map.patch_stamp().ok_or_else(Problem::not_served)?;
         // A request that changes nothing succeeds without a quorum. With one, it is committed all
         // the same, because this node's map may be behind.
         let unstamped = Command::PatchNamespace { after, stamp: after, patch: patch.clone() };
-        if !view.has_quorum(state.now().instant) && !view.map.is_changed_by(0, &unstamped) {
+        if !view.has_quorum(admin.now().instant) && !view.map.is_changed_by(0, &unstamped) {
             return Ok(());
         }
         let stamp = random_u64().map_err(|_| Problem::not_served())?;
         let command = Command::PatchNamespace { after, stamp, patch };
-        state.propose(&command, |map| map.patch_stamp() != Some(after)).await?;
-        if state.view()?.map.patch_stamp() == Some(stamp) {
+        admin.propose(&command, |map| map.patch_stamp() != Some(after)).await?;
+        if admin.view()?.map.patch_stamp() == Some(stamp) {
             return Ok(());
         }
     }

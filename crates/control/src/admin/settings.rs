@@ -1,4 +1,4 @@
-//! Reads and changes the settings that the cluster stores.
+//! Validates and changes the settings that the cluster stores.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,17 @@ use ringhold_types::limits::DATABASES;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::cluster_change::Change;
-use super::nodes::start_change;
-use crate::http::problem::Problem;
-use crate::http::request_body::JsonBytes;
-use crate::http::routes::{Call, Reply, State, json_reply};
-use crate::monitoring::drift;
+use super::Admin;
+use super::json::JsonBytes;
+use super::problem::Problem;
 use crate::monitoring::usage::Summary;
-use ringhold_client::bodies;
 use ringhold_client::bodies::Ack;
 use ringhold_server::settings::MEMORY_MIN;
-use ringhold_server::status::settings_body;
 
 /// A partial update of the cluster settings. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ClusterChange {
+pub(crate) struct ClusterChange {
     replicas: Option<u8>,
     pub(super) min_insync: Option<u8>,
     #[schemars(extend("enum" = [0, 1, 3, 5]))]
@@ -44,70 +39,46 @@ pub(super) struct ClusterChange {
     config: BTreeMap<String, Option<String>>,
 }
 
-pub(crate) async fn settings(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, .. } = call;
-    let view = state.view()?;
-    let (nodes, unreported) = state.collect("settings", 0).await;
-    Ok(json_reply(&bodies::Settings {
-        settings: settings_body(&view.map).into(),
-        feature_version: Some(view.map.feature_version()),
-        differences: drift::differences(&nodes).into_iter().map(str::to_owned).collect(),
-        nodes,
-        unreported,
-    }))
-}
-
-pub(crate) async fn change_cluster(call: Call<'_>) -> Result<Reply, Problem> {
-    let Call { state, parts, body, .. } = call;
-    let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
-    let change: ClusterChange = state.parse_body(parts, body, example).await?;
-    if state.operations.is_full() {
-        return Err(Problem::too_many_operations());
-    }
-    let first = begin_settings(state, &change).await?;
-    start_change(state, Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
-}
-
 /// Validates all of `change` and stores its `config`. Returns the commands for the rest, which
 /// may move slots.
-pub(super) async fn begin_settings(
-    state: &State,
+pub(crate) async fn begin_settings(
+    admin: &Admin,
     change: &ClusterChange,
 ) -> Result<Vec<Command>, Problem> {
     let invalid = |detail: &str| Problem::new(400, "bad-setting", detail);
-    let view = state.view()?;
+    let view = admin.view()?;
     let (mut commands, mut values) =
         (change.commands(view.map.settings).map_err(invalid)?, ConfigValues::new());
     for (name, text) in &change.config {
-        let value = check_shared(name, text.as_deref(), &state.shared.node);
+        let value = check_shared(name, text.as_deref(), &admin.shared.node);
         values.insert(name.as_str().into(), value.map_err(|why| invalid(&why))?);
     }
     if values.get(EVICTION_POLICY) == Some(&None) {
-        commands.extend(allow_eviction(state, &view.map));
+        commands.extend(allow_eviction(admin, &view.map));
     }
     if let Some(JsonBytes(limit)) = change.maxmemory {
         if change.memory.is_some() {
             return Err(invalid("memory and maxmemory undo each other: set one of them"));
         }
-        set_memory_limits(state, limit).await?;
+        set_memory_limits(admin, limit).await?;
     }
-    store_config(state, &values).await?;
+    store_config(admin, &values).await?;
     if let Some(version) = change.feature_version {
         upgrade_needed_for(&view.map, version)?;
         // Whether the cluster keeps the former default policy depends on how full it is.
-        if state.shared.node.loading.is_active() && view.map.feature_version() < version {
+        if admin.shared.node.loading.is_active() && view.map.feature_version() < version {
             return Err(Problem::not_served());
         }
         let enable = Command::enabling(version);
-        state.propose(&enable, |map| map.feature_version() >= version).await?;
+        admin.propose(&enable, |map| map.feature_version() >= version).await?;
     }
     Ok(commands)
 }
 
 /// Gives all data nodes the same limit, unless one cannot have it. Each node stores its own.
-async fn set_memory_limits(state: &State, limit: u64) -> Result<(), Problem> {
+async fn set_memory_limits(admin: &Admin, limit: u64) -> Result<(), Problem> {
     let limit = limit.min(i64::MAX.cast_unsigned());
-    let (obstacles, unreported) = state.collect::<Option<String>>("memory-obstacle", limit).await;
+    let (obstacles, unreported) = admin.collect::<Option<String>>("memory-obstacle", limit).await;
     let silent = unreported
         .into_iter()
         .map(|name| (name, Some("it does not respond: retry later".to_owned())));
@@ -115,8 +86,8 @@ async fn set_memory_limits(state: &State, limit: u64) -> Result<(), Problem> {
         let detail = format!("no limit has changed, because of node {name}: {why}");
         return Err(Problem::new(409, "bad-setting", &detail));
     }
-    state.query_each_node(&[b"CONFIG", b"SET", b"maxmemory", limit.to_string().as_bytes()]).await;
-    let (summaries, mut others) = state.collect::<Summary>("summary", 0).await;
+    admin.query_each_node(&[b"CONFIG", b"SET", b"maxmemory", limit.to_string().as_bytes()]).await;
+    let (summaries, mut others) = admin.collect::<Summary>("summary", 0).await;
     others
         .extend(summaries.into_iter().filter(|it| it.1.memory_limit_bytes != limit).map(|it| it.0));
     let detail = format!("these nodes have not confirmed the limit: {}: retry", others.join(", "));
@@ -125,8 +96,8 @@ async fn set_memory_limits(state: &State, limit: u64) -> Result<(), Problem> {
 
 /// Returns the commands that undo a stored `noeviction` in the records of databases, unless the
 /// flag has that policy too. A `single` database stays protected, as it is by default.
-fn allow_eviction(state: &State, map: &Map) -> Vec<Command> {
-    let is_lifted = state.shared.config.maxmemory_policy != NO_EVICTION
+fn allow_eviction(admin: &Admin, map: &Map) -> Vec<Command> {
+    let is_lifted = admin.shared.config.maxmemory_policy != NO_EVICTION
         && map.config().values.get(EVICTION_POLICY).is_some_and(|it| &**it == NO_EVICTION);
     let is_affected = |id: NamespaceId| is_lifted && id.0 < DATABASES && map.home(id).is_none();
     let is_own = |id| !map.unset(id).eviction && !map.has_own_protection(id);
@@ -135,17 +106,17 @@ fn allow_eviction(state: &State, map: &Map) -> Vec<Command> {
     evictable.map(|record| Command::PutNamespace { record }).collect()
 }
 
-async fn store_config(state: &State, values: &ConfigValues) -> Result<(), Problem> {
+async fn store_config(admin: &Admin, values: &ConfigValues) -> Result<(), Problem> {
     let mut is_stored = values.is_empty();
     while !is_stored {
-        let view = state.view()?;
+        let view = admin.view()?;
         let as_of = view.map.config().ver;
-        state
+        admin
             .propose(&Command::Configure { as_of, values: values.clone() }, |map| {
                 map.config().ver != as_of
             })
             .await?;
-        is_stored = state.shared.status.view().is_some_and(|it| it.map.has_config(values));
+        is_stored = admin.shared.status.view().is_some_and(|it| it.map.has_config(values));
     }
     Ok(())
 }
