@@ -52,6 +52,7 @@ SCRIPTS = {
     "shifts": (sys.executable, "bench/shifts.py", "SERVER"),
     "spread": (sys.executable, "bench/spread.py", "SERVER"),
     "ways": (sys.executable, "bench/ways.py", "SERVER"),
+    "write-log": (sys.executable, "bench/write_log.py", "SERVER"),
     "caching": (sys.executable, "bench/caching.py", "SERVER"),
     "resync": (*OWN_NETWORK, sys.executable, "bench/resync.py", "SERVER"),
     "backup": (*OWN_NETWORK, sys.executable, "bench/backup.py", "SERVER"),

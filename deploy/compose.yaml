@@ -5,7 +5,7 @@
 x-settings: &settings
   # This alias resolves to every running node.
   RINGHOLD_JOIN: ringhold:7381
-  # More than half of the nodes, so that they cannot form two clusters.
+  # The number of nodes, all of which must be up to create the cluster.
   RINGHOLD_BOOTSTRAP_EXPECT: "3"
   # A stop saves the entries here, and the next start loads them.
   RINGHOLD_DATA_DIR: /var/lib/ringhold

@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "The node is not a member of a cluster."
           description: "Its log says why. Check --join, the cluster secret and the peer port."
+      - alert: RingholdTwoClusters
+        expr: max by (job) (ringhold_health_problem{code="two-clusters"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Two running clusters have found each other, and may serve the same clients."
+          description: "Restart the nodes of the unwanted cluster with --fresh and --join. If both are wanted, correct --join, and run `ringhold node remove NAME --dead` for a node that has moved."
       - alert: RingholdQuorumLost
         expr: max by (job) (ringhold_health_problem{code="no-quorum"}) > 0
         for: 1m
@@ -36,7 +43,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "A snapshot or a backup is being loaded."
+          summary: "A snapshot, a write log or a backup is being loaded."
           description: "Read the logs of the nodes. They show the progress, or what the load waits for."
       - alert: RingholdSlotsUnavailable
         expr: max by (job) (ringhold_health_problem{code="unavailable"}) > 0
@@ -52,6 +59,13 @@ groups:
         annotations:
           summary: "Every replica of some slots is on an unresponsive node."
           description: "Restore the unresponsive nodes. Entries that may not be evicted wait for them until you run `ringhold node remove NAME --dead --force`."
+      - alert: RingholdWriteLogFailed
+        expr: max by (job) (ringhold_health_problem{code="write-log-failed"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes are refused, because no disk takes their log."
+          description: "Free some space in --snapshot-dir on NAME, or repair its disk."
       - alert: RingholdWritesLost
         expr: max by (job) (ringhold_health_problem{code="writes-lost"}) > 0
         for: 0m
@@ -155,7 +169,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A voter is dead and has not been replaced."
+          summary: "A voter is dead and has not been replaced, or has yet to be added."
           description: "Start another node, or a witness, to keep a quorum through the next failure."
       - alert: RingholdVoterStuck
         expr: max by (job) (ringhold_health_problem{code="stuck-voters"}) > 0
@@ -255,6 +269,13 @@ groups:
         annotations:
           summary: "The last good scheduled backup is more than two intervals old."
           description: "Check that a node with --backup-dir is running, or raise --backup-interval."
+      - alert: RingholdWriteLogStalled
+        expr: max by (job) (ringhold_health_problem{code="write-log-stalled"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of a write log is full or slow, so its slots have one log fewer."
+          description: "Check the free space and the speed of the disk with --snapshot-dir on NAME."
       - alert: RingholdNoSnapshots
         expr: max by (job) (ringhold_health_problem{code="no-snapshots"}) > 0
         for: 15m
@@ -267,8 +288,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "A cluster of 2, or of 17 or more nodes, runs without a data directory."
-          description: "Restart one node at a time with --data-dir. Two nodes can add a witness instead."
+          summary: "A cluster of two nodes runs without a data directory."
+          description: "Restart one node at a time with --data-dir, or add a witness."
       - alert: RingholdProtocolFault
         expr: max by (job) (ringhold_health_problem{code="protocol-fault"}) > 0
         for: 0m
@@ -282,7 +303,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A node dropped its entries and joined again in the last ten minutes."
-          description: "Its log says whether it was declared dead or merged into another cluster."
+          description: "Its log says whether it was declared dead, or was unused and recalled."
       - alert: RingholdFrequentElections
         expr: max by (job) (ringhold_health_problem{code="frequent-elections"}) > 0
         for: 0m

@@ -309,11 +309,11 @@ def warning_of(objects):
 
 def new_volumes_are_sized_from_the_memory(work, _binary):
     for values, size, expected in [
-        (LARGE, "4Gi", True),
-        ("nodes=3", "1Gi", True),
+        (LARGE, "8Gi", True),
+        ("nodes=3", "2Gi", True),
         ("resources=null", "1Gi", True),
         ("settings.memory=16MiB", "1Gi", True),
-        ("settings.memory=1100MiB,resize.enabled=false", "3Gi", True),
+        ("settings.memory=1100MiB,resize.enabled=false", "5Gi", True),
         (f"{LARGE},snapshots.enabled=false", "1Gi", False),
         (f"{LARGE},storage.size=1Gi,snapshots.enabled=true", "1Gi", True),
     ]:

@@ -52,7 +52,7 @@ def own_snapshot_directory_applies(chart: Path) -> None:
 
 def more_memory_keeps_the_volumes_and_the_snapshots(chart: Path) -> None:
     before = get("statefulset")["spec"]["volumeClaimTemplates"]
-    larger = "--set=resources.limits.memory=4Gi"
+    larger = "--set=resources.limits.memory=8Gi"
     assert not succeeds(*upgrade(chart, "--reset-values", larger)), "the volumes are too small"
     for flag in "--reuse-values", "--reset-values":
         run(*upgrade(chart, flag, larger, "--set=snapshots.enabled=true"))

@@ -12,7 +12,7 @@ from compose import DEPLOY, PROJECT, build_image, run, succeeds, until
 def check_refusals(folder):
     for flags, remedy in [
         ([], "ALLOW_EMPTY_PASSWORD=yes"),
-        (["-e", "REDIS_PASSWORD=p", "-e", "REDIS_AOF_ENABLED=yes"], "--appendonly no"),
+        (["-e", "REDIS_PASSWORD=p", "-e", "REDIS_TLS_ENABLED=yes"], "--tls-port"),
         (["-e", "REDIS_PASSWORD=p", "-v", f"{folder}:/data"], "chown -R 65532"),
     ]:
         words = ["docker", "run", "--rm", "--network=none", *flags, PROJECT]

@@ -40,7 +40,7 @@ def create_volume(name: str, mode: str) -> None:
     path.mkdir()
     machine = {"key": "kubernetes.io/hostname", "operator": "Exists"}
     spec = {
-        "capacity": {"storage": "1Gi"},
+        "capacity": {"storage": "2Gi"},
         "accessModes": [mode],
         "local": {"path": str(path)},
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [machine]}]}},

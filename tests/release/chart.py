@@ -47,7 +47,7 @@ def check_templates(folder: Path, version: str) -> None:
     one, five = render(folder, "nodes=1"), render(folder, "nodes=5,resize.enabled=true")
     pod = five["StatefulSet"]["spec"]["template"]
     assert pod == one["StatefulSet"]["spec"]["template"], "scaling must restart no pod"
-    assert five["ConfigMap"]["data"] == {"RINGHOLD_BOOTSTRAP_EXPECT": "3", "CHART_NODES": "5"}
+    assert five["ConfigMap"]["data"] == {"RINGHOLD_BOOTSTRAP_EXPECT": "5", "CHART_NODES": "5"}
     assert five["StatefulSet"]["spec"]["serviceName"] == five["Peers"]["metadata"]["name"]
     labels = pod["metadata"]["labels"]
     assert five["Service"]["spec"]["selector"] == five["Peers"]["spec"]["selector"] == labels

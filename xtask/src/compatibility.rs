@@ -43,7 +43,8 @@ A client that sends a request too slowly gets an error, and its connection is th
 - `SWAPDB` copies both databases in one [transaction](guide/transactions.md), so it is refused if
   together they exceed 256 MiB or half of `--memory`, or in a cluster if one has over 1,000 keys.
   All writes wait for it.
-- `WAITAOF` replies as a Redis without an append-only file does. `SYNC` serves only `redis-cli --rdb`.
+- `WAITAOF` does not wait for the write log, and replies as a Redis without an append-only file does.
+- `SYNC` serves only `redis-cli --rdb`.
 - `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
 - `LCS` fails if the product of the two lengths exceeds about 160 million.
 - On one node, `MSET` and `DEL` become visible to other clients atomically. `MGET` and `EXISTS`

@@ -36,6 +36,7 @@ pub mod stops;
 pub mod takeover;
 pub mod users;
 pub mod view;
+pub mod write_logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,17 +69,10 @@ pub(crate) const NAMESPACE_NAME_LEN_MAX: usize = 128;
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Creates an id from 16 set bits, the time in ms and 64 random bits. An older cluster has a
-    /// lower id, and so has one from a release that drew the whole id at random.
+    /// Creates an id from 16 set bits, the time in ms and 64 random bits.
     #[must_use]
     pub fn new(now: Now, random: u128) -> Self {
         Self(0xFFFF << 112 | u128::from(now.unix_micros / 1000) << 64 | random >> 64)
-    }
-
-    /// Returns the Unix time in the id, or 0 if it has none.
-    #[must_use]
-    pub fn created_ms(self) -> u64 {
-        u64::try_from(self.0 >> 64).ok().and_then(|it| it.checked_sub(0xFFFF << 48)).unwrap_or(0)
     }
 }
 

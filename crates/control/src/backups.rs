@@ -1,8 +1,7 @@
-//! Writes and restores the files of a running node: scheduled backups, saved flushes, and the
-//! snapshot at a stop. It calls the same functions as the routes do.
+//! Writes and restores the files of a running node: scheduled backups, and the snapshot at a stop.
+//! It calls the same functions as the routes do.
 
 mod discarded;
-pub(crate) mod flushes;
 pub(crate) mod scheduled;
 mod snapshot;
 pub(crate) mod transport;

@@ -1,12 +1,15 @@
-//! The files of entries: snapshots and the thread that loads them, and backups.
+//! The files of entries: snapshots, write logs, the threads that write and load them, and backups.
 //!
-//! [`ringhold_node::snapshot`] has the format and the decisions.
+//! [`ringhold_node::snapshot`] and [`ringhold_node::write_log`] have the formats and the decisions.
 
 pub(crate) mod atomic_file;
 pub mod backup;
 mod backup_dir;
 mod directory;
 mod loader;
+mod log_files;
+mod log_thread;
+mod recovery;
 mod space;
 
 use std::path::Path;
@@ -14,11 +17,14 @@ use std::time::{Duration, SystemTime};
 
 pub use atomic_file::AtomicFile;
 pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan, Layers, UnusableFile};
-use directory::origin_of;
+use directory::cluster_of;
 pub use directory::{SnapshotDir, prepare_directory};
 pub use loader::Loader;
+pub(crate) use log_files::LogFiles;
+pub use log_thread::LogThread;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
 pub use ringhold_node::snapshot::page::{Page, Part, Parts};
+use ringhold_node::state::NodeState;
 use ringhold_types::time::Instant;
 
 use ringhold_host::clock::boot_time;
@@ -43,8 +49,8 @@ pub struct LastSave {
 pub fn last_save(config: &Settings) -> Option<LastSave> {
     let mut paths = Vec::new();
     let mut clusters = Vec::new();
-    for path in config.snapshot_dir.iter().flat_map(|dir| SnapshotDir(dir.clone()).snapshots()) {
-        clusters.extend(origin_of(&path).map(|origin| format!("{:032x}", origin.cluster)));
+    for path in config.snapshot_dir.iter().flat_map(|dir| SnapshotDir(dir.clone()).saved_files()) {
+        clusters.extend(cluster_of(&path));
         paths.push(path);
     }
     let backups = BackupDir::of(config).filter(|_| config.restores_backup);
@@ -58,9 +64,21 @@ pub fn last_save(config: &Settings) -> Option<LastSave> {
 
 /// Returns the shell command with which an operator lets the node go on without a file.
 pub(crate) fn skip_command(path: &Path) -> String {
+    format!("`mv {} {}`", quoted(path), quoted(&path.with_added_extension("skipped")))
+}
+
+/// Returns the absolute form of `path` as one word of a shell.
+fn quoted(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let quoted = path.display().to_string().replace('\'', r"'\''");
-    format!("`mv '{quoted}' '{quoted}.skipped'`")
+    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
+}
+
+/// Keeps a load from outrunning the write log, through which its entries pass.
+fn await_backlog(node: &NodeState, is_canceled: &dyn Fn() -> bool) {
+    let state = &node.write_log.state;
+    while state.backlog_len() > state.backlog_len_max() && !is_canceled() {
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
 }
 
 /// Logs the progress of a long save or load.
@@ -81,7 +99,7 @@ impl Progress {
         let now = boot_time();
         if now.since(self.logged_at) >= PROGRESS_INTERVAL {
             self.logged_at = now;
-            tracing::info!("{} the snapshot: {}%", self.action, done * 100 / self.total.max(1));
+            tracing::info!("{}: {}%", self.action, done * 100 / self.total.max(1));
         }
     }
 

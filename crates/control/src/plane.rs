@@ -7,8 +7,8 @@ use std::thread::JoinHandle;
 use ringhold_server::worker::handover::ControlQueue;
 
 use crate::admin::Admin;
+use crate::backups::scheduled;
 use crate::backups::transport::LocalTransport;
-use crate::backups::{flushes, scheduled};
 use crate::http::routes::State;
 use crate::http::serve;
 use crate::local_dispatch::LocalDispatcher;
@@ -50,14 +50,14 @@ impl ControlPlane {
         let state = Arc::new(State::new(Arc::clone(&admin), bodies_len));
         let thread_mailbox = Arc::clone(&mailbox);
         let cluster = LocalTransport { admin, runtime: runtime.handle().clone() };
-        let writers = [scheduled::start(&cluster)?, flushes::start(&cluster)?];
+        let writer = scheduled::start(&cluster)?;
         let thread = thread.spawn(move || {
             runtime.block_on(serve(state, receiver, thread_mailbox));
             // This fails a request that another thread is waiting for.
             drop(runtime);
-            for writer in writers.into_iter().flatten() {
+            if let Some(writer) = writer {
                 writer.thread().unpark();
-                assert!(writer.join().is_ok(), "a backup thread panicked");
+                assert!(writer.join().is_ok(), "the backup thread panicked");
             }
         })?;
         Ok((Self { queue, mailbox, local }, thread))

@@ -23,6 +23,7 @@ mod log_driver;
 mod map_exchange;
 mod pace;
 mod progress;
+mod proposals;
 mod recall;
 mod removals;
 mod surveys;
@@ -36,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use activity::Workers;
-use exits::{CONTACT_GAP_MAX, Exits};
+use exits::Exits;
 use leader_duties::{ALERT_ID, LeaderState, MetaBeat};
 use leader_tracker::MetaAck;
 use pace::Pace;
@@ -47,11 +48,10 @@ use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalSt
 use ringhold_cluster::failover::monitoring::{Monitoring, Reason};
 use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::failover::overload::Overload;
-use ringhold_cluster::failover::proposer::{FailoverProposer, PROPOSAL_RETRY_INTERVAL};
+use ringhold_cluster::failover::proposer::FailoverProposer;
 use ringhold_cluster::leader::MigrationOrder;
-use ringhold_cluster::map::command::{Batch, Command};
+use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeName, Registration};
-use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
 use ringhold_cluster::meta::check::Violation;
@@ -175,8 +175,6 @@ pub enum Input {
         /// Index of the map that the proposals are based on.
         as_of: MapIdx,
     },
-    /// A recalled process has agreed to join and has no metadata log.
-    RecallAccepted { node: NodeId },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
     /// The survey from [`Output::Survey`] has ended.
@@ -206,10 +204,14 @@ pub enum Output {
     Survey { survey: Survey },
     /// A voter that has restarted but not registered again is at this address.
     VoterMoved { id: RaftId, address: Arc<str> },
-    /// A seed at this address belongs to another cluster.
+    /// See [`Controller::other_cluster`].
     OtherCluster { address: Arc<str> },
-    /// This node has started a new metadata log, because the quorum was permanently lost.
-    TookOver { replicas: Replicas },
+    /// The cluster at this address misses this lone, used node, which must stop.
+    Displaced { address: Arc<str> },
+    /// The quorum was permanently lost, so this node has started a new log with every slot reset.
+    RestartedEmpty,
+    /// The quorum is permanently lost, and only an operator may accept the consequences.
+    QuorumGone,
     /// The process must drop all its state and run discovery again.
     Rejoin { rejoin: Rejoin },
     /// Write and sync the metadata log, then report [`Input::Persisted`].
@@ -230,6 +232,7 @@ pub enum Output {
 }
 
 /// The control plane of one node.
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct Controller {
     identity: Identity,
     me: Option<Member>,
@@ -256,6 +259,7 @@ pub struct Controller {
     map_requested_at: Instant,
     failover: FailoverProposer,
     proposals: BTreeMap<Proposal, Instant>,
+    held: proposals::Held,
     leader: Option<(u64, Member)>,
     leader_queried_at: Instant,
     /// The number of leader queries so far, which rotates their recipients.
@@ -284,6 +288,8 @@ pub struct Controller {
     /// Commands that this leader will propose at the end of the step.
     commands: Vec<Command>,
     is_superseded: bool,
+    /// Whether the shards have had protected entries before the map marked this member.
+    has_unmarked_entries: bool,
     exits: Exits,
     surveys: Surveys,
 }
@@ -375,6 +381,7 @@ impl Controller {
             map_requested_at: Instant(0),
             failover: FailoverProposer::default(),
             proposals: BTreeMap::new(),
+            held: proposals::Held::default(),
             leader: None,
             leader_queried_at: Instant(0),
             query_count: 0,
@@ -394,6 +401,7 @@ impl Controller {
             pair: takeover::Pair::default(),
             commands: Vec::new(),
             is_superseded: false,
+            has_unmarked_entries: false,
             exits: Exits::default(),
             surveys: Surveys::new(now),
         }
@@ -465,7 +473,7 @@ impl Controller {
             Input::ClockJumped => self.distrust_clock(),
             Input::Persisted => self.on_persisted(now, out),
             Input::WriteFailed => self.log_timers.note_failure(now),
-            Input::HungUp { member, opened_at } => self.on_hang_up(now, member, opened_at),
+            Input::HungUp { member, opened_at } => self.exits.note_hang_up(member, opened_at),
             Input::Applied { idx } => self.shards_applied(now, idx, out),
             Input::Postponed => {
                 self.workers.is_view_postponed = true;
@@ -474,12 +482,12 @@ impl Controller {
             Input::KillScripts => self.kill_scripts(out),
             Input::Activity { activity } => self.on_activity(now, activity, out),
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
-            Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),
             Input::TakeOver => self.take_over_if_leaderless(now, out),
             Input::Findings { findings } => self.on_findings(now, &findings, out),
             Input::Load { report } => self.send_load(now, report, out),
             Input::Operate { command } => self.propose_to_leader(now, command, None, out),
         }
+        self.release_held(now, out);
         self.propose_commands(now, out);
     }
 
@@ -516,9 +524,7 @@ impl Controller {
         self.tick_leading(now, out);
         self.tick_caretaker(now, out);
         self.recall_next(now, out);
-        // Without continuous heartbeats, this node cannot rule out that a peer has reported it.
-        let overdue = self.heartbeats.overdue(now, CONTACT_GAP_MAX);
-        self.exits.tick(now, &self.map, overdue.chain(self.monitoring.on_demand()));
+        self.exits.forget_dead(&self.map);
         self.survey_if_due(now, out);
     }
 
@@ -534,20 +540,6 @@ impl Controller {
             self.receive(now, Sender::Member(to), control, out);
         } else {
             send(Destination::Member(to), control, out);
-        }
-    }
-
-    fn propose_to_leader(
-        &mut self,
-        now: Instant,
-        command: Command,
-        suspect: Option<Member>,
-        out: &mut Vec<Output>,
-    ) {
-        // The leader accepts proposals only from members. A command dropped before registration is
-        // retried by its issuer.
-        if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-            self.send_or_handle(now, leader, Control::Propose { command, suspect }, out);
         }
     }
 
@@ -631,14 +623,13 @@ impl Controller {
     fn distrust_clock(&mut self) {
         self.heartbeats.discard_outstanding();
         self.meta_sent.clear();
-        self.exits.distrust_clock();
         self.meta_sent_at = Instant(0);
         self.view.leases.distrust();
         self.view.leases.trust();
     }
 
     fn refused(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
-        self.note_process_exit(now, member);
+        self.exits.note_refusal(member);
         // A member that is heard through a relay is running behind a firewall.
         if self.relayed.contains(&member) && !self.exits.is_proven(member) {
             return;
@@ -667,38 +658,6 @@ impl Controller {
         let record = self.map.node(member.node)?;
         let is_match = record.incarnation == member.incarnation && record.announced.raft_id != 0;
         is_match.then_some(RaftId(record.announced.raft_id))
-    }
-
-    /// Sends the shards' proposals to the leader, each kind at most once per
-    /// [`PROPOSAL_RETRY_INTERVAL`] plus the time for which the leader may collect them.
-    fn propose(
-        &mut self,
-        now: Instant,
-        proposals: Proposals,
-        as_of: MapIdx,
-        out: &mut Vec<Output>,
-    ) {
-        let Some(me) = self.me else { return };
-        let interval = PROPOSAL_RETRY_INTERVAL + self.entry_interval();
-        self.proposals.retain(|_, at| now.since(*at) < interval);
-        for (proposal, slots) in proposals {
-            if self.proposals.contains_key(&proposal) {
-                continue;
-            }
-            self.proposals.insert(proposal, now);
-            let batch = Batch { slots, as_of };
-            let command = match proposal {
-                Proposal::Add { target, transfer_id } => {
-                    Command::AddReplica { batch, by: me, target, transfer_id }
-                }
-                Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
-                Proposal::Remove { victim } => {
-                    Command::RemoveReplica { batch, by: me, victim, is_planned: true }
-                }
-                Proposal::Resign => Command::Resign { batch, by: me },
-            };
-            self.propose_to_leader(now, command, None, out);
-        }
     }
 
     /// Records that the shards have applied map `idx`. If that is the current view, resumes the

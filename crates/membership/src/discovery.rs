@@ -6,8 +6,9 @@
 //!
 //! | The process has | It ends with [`Outcome::Alone`] when |
 //! |---|---|
-//! | no seeds and no log | no cluster has recalled it within a short wait |
-//! | seeds and no log | its policy allows it, enough nodes are up, and it wins the [`election`] |
+//! | no seeds and an unused directory | it starts |
+//! | seeds and an unused directory | all expected nodes are unused, and it wins the [`election`] |
+//! | a used directory without a log | never |
 //! | a log | one round found no other holder of its map; a sole voter also needs its peers gone |
 
 mod election;
@@ -30,28 +31,23 @@ use crate::entry::hash_seeds;
 use crate::peers::{InboundPurpose, RECALL_ACCEPTED};
 use crate::survey::{ClusterState, Finding, NodeStatus, Reply, Stage, Survey};
 
-/// How long a node without seeds listens for a recall. This is twice what a recalling peer needs,
-/// and still lets a node be ready within 50 ms.
-pub const RECALL_WAIT: Duration = Duration::from_millis(25);
-/// The wait for a recall once there is a sign that the previous process had peers.
-pub const RECALL_WAIT_EXTENDED: Duration = Duration::from_secs(1);
-/// The longest wait for a recall while a connection is open whose purpose is not known yet.
-const GREETING_WAIT: Duration = Duration::from_millis(500);
+/// How long a node without seeds listens for a recall, if an earlier process had peers on its port.
+pub const RECALL_WAIT: Duration = Duration::from_secs(1);
 /// Delay between two rounds.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Number of processes that a round may reach without a longer delay, and the delay for each
 /// further one. Nodes that start together all survey each other, at one handshake per pair.
 const PROMPT_PROCESSES_MAX: usize = 8;
 const RETRY_DELAY_PER_PROCESS: Duration = Duration::from_millis(50);
-/// How long an address that gives no clear answer, or a name that does not resolve, delays a
-/// bootstrap. An abandoned cluster is avoided for as long.
+/// How long an address that gives no clear answer delays a bootstrap, although all expected nodes
+/// answer. It may be a stale record of a name.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a process that surveyed this one counts as present. Its rounds take up to two timeouts.
 const CALLER_TTL: Duration = Duration::from_secs(3);
 /// Maximum number of peers from the node's own log that are surveyed.
 const LOGGED_PEERS_MAX: usize = 16;
-/// The election rank of a node that has a log. It wins every election, so no other node bootstraps.
-const RANK_WITH_LOG: u128 = 0;
+/// The election rank of a used node. It wins every election, so no other node bootstraps.
+const RANK_USED: u128 = 0;
 /// The election rank of a node that will not bootstrap.
 const RANK_NEVER: u128 = u128::MAX;
 
@@ -60,7 +56,7 @@ const RANK_NEVER: u128 = u128::MAX;
 pub enum Policy {
     /// Keep looking.
     Join,
-    /// Bootstrap once `expected` nodes are up, including this one.
+    /// Bootstrap once `expected` unused nodes are up, including this one.
     Bootstrap { expected: usize },
     /// Like `Bootstrap`, for a process that knows that a cluster existed. Every seed must refuse
     /// connections or be starting, because one that is merely unreachable may still be serving.
@@ -108,12 +104,21 @@ pub struct DiscoveryParams {
     pub nonce: u128,
     /// Addresses or names of nodes to join.
     pub seeds: Vec<Arc<str>>,
+    /// The seeds that must answer before a bootstrap.
+    pub expected_seeds: Vec<Arc<str>>,
     pub policy: Policy,
     pub log: Option<LoggedCluster>,
+    /// The evidence of an earlier membership, for a process without a log.
+    pub joined: Option<Joined>,
     /// How long to listen for a recall if there are no seeds and no log.
     pub recall_wait: Duration,
-    /// The cluster that the process has just left in a merge. Some of its nodes may still run.
-    pub abandoned: Option<ClusterId>,
+}
+
+/// A directory's record that its node has been a member. Only voters and learners have a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// The only cluster that the node may enter, or `None` if the record does not name it.
+    pub cluster: Option<ClusterId>,
 }
 
 /// The result of discovery.
@@ -163,6 +168,14 @@ pub enum Obstacle {
     NoCluster,
     /// Fewer nodes are up than a bootstrap requires.
     TooFewNodes { present: usize, expected: usize },
+    /// Enough nodes are up for a bootstrap, but none answers at this seed.
+    SilentSeed { seed: Arc<str> },
+    /// This node has been in a cluster, which prevents a bootstrap.
+    UsedNode { name: NodeName },
+    /// The process has been in a cluster, and has no address at which to look for it.
+    NoSeeds,
+    /// The seeds lead only to another cluster than the one that the process has joined.
+    OtherCluster,
     /// The process is the sole voter, and the peers at these addresses may have continued alone.
     SilentPeers { addresses: Vec<Arc<str>> },
     /// The running member with this name or address is too old for this release.
@@ -230,6 +243,10 @@ impl Discovery {
             return Step::Done(outcome);
         }
         let targets = self.targets();
+        if targets.is_empty() && self.params.joined.is_some() {
+            self.obstacle = Obstacle::NoSeeds;
+            return Step::Wait;
+        }
         if targets.is_empty() {
             let is_waiting = now.since(self.started_at) < self.params.recall_wait;
             return if is_waiting && self.params.log.is_none() {
@@ -243,7 +260,7 @@ impl Discovery {
         }
         // These cases must compare the clusters of all replies.
         let may_end_early = self.params.log.is_none()
-            && self.params.abandoned.is_none()
+            && self.obstacle != Obstacle::OtherCluster
             && self.outdated.is_empty()
             && (self.params.seeds.is_empty() || self.leads.is_empty());
         let request = self.status().request();
@@ -264,7 +281,8 @@ impl Discovery {
     /// Returns this process's election rank and whether it is a candidate.
     fn ballot(&self) -> (u128, bool) {
         match &self.params.log {
-            Some(_) => (RANK_WITH_LOG, true),
+            Some(_) => (RANK_USED, true),
+            None if self.params.joined.is_some() => (RANK_USED, true),
             // A node without seeds is about to bootstrap without an election.
             None if self.params.seeds.is_empty() && self.leads.is_empty() => (1, true),
             None if self.is_eligible => (self.params.nonce, self.is_candidate),
@@ -279,14 +297,6 @@ impl Discovery {
             nonce: self.params.nonce,
             raft_id: self.params.log.as_ref().map_or(RaftId(0), |log| log.raft_id),
             stage: Stage::Starting { rank, is_candidate },
-        }
-    }
-
-    /// Records that an inbound connection is open, on which a recall may yet arrive.
-    pub fn on_open_connection(&mut self, now: Instant) {
-        if !self.params.recall_wait.is_zero() {
-            let wait = (now.since(self.started_at) + RECALL_WAIT).min(GREETING_WAIT);
-            self.params.recall_wait = self.params.recall_wait.max(wait);
         }
     }
 
@@ -322,14 +332,7 @@ impl Discovery {
                 }
                 FrameAction::Close
             }
-            InboundPurpose::Recall(_) => FrameAction::Close,
-            InboundPurpose::ForPredecessor => {
-                // A peer that has lost a node at this address sends its recall next.
-                if !self.params.recall_wait.is_zero() {
-                    self.params.recall_wait = RECALL_WAIT_EXTENDED;
-                }
-                FrameAction::Close
-            }
+            InboundPurpose::Recall(_) | InboundPurpose::ForPredecessor => FrameAction::Close,
             InboundPurpose::Other => FrameAction::Wait,
         }
     }
@@ -340,13 +343,16 @@ impl Discovery {
         let delay = reached.skip(PROMPT_PROCESSES_MAX).map(|_| RETRY_DELAY_PER_PROCESS).sum();
         self.next_round = Some(now.after(RETRY_DELAY).after(delay));
         self.callers.retain(|_, (at, _)| now.since(*at) < CALLER_TTL);
-        self.outcome = if let Some(found) = self.best_cluster(now, findings) {
+        self.outcome = if let Some(found) = self.best_cluster(findings) {
             self.are_outdated_gone(&found.map, findings).then_some(Outcome::Found(found))
         } else if let Some(it) = findings.iter().find(|it| matches!(it.reply, Reply::Outdated)) {
             self.obstacle = Obstacle::Outdated { node: Arc::clone(&it.address) };
             None
         } else if self.params.log.is_some() {
             self.may_continue_from_log(findings).then_some(Outcome::Alone)
+        } else if findings.iter().any(|it| it.reply.map().is_some()) {
+            self.obstacle = Obstacle::OtherCluster;
+            None
         } else {
             self.wins_election(now, findings).then_some(Outcome::Alone)
         };
@@ -368,18 +374,15 @@ impl Discovery {
     }
 
     /// Returns the cluster to join, if a reply offers one.
-    fn best_cluster(&self, now: Instant, findings: &[Finding]) -> Option<FoundCluster> {
+    fn best_cluster(&self, findings: &[Finding]) -> Option<FoundCluster> {
         let own = self.params.log.as_ref().map(|log| log.map.cluster);
         let offers = findings.iter().filter_map(|finding| Some((finding, finding.reply.map()?)));
-        let (best, map) = offers.filter(|(it, map)| self.is_acceptable(now, it, map)).max_by_key(
+        let (best, map) = offers.filter(|(it, map)| self.is_acceptable(it, map)).max_by_key(
             |(finding, map)| {
-                let state = finding.reply.status().and_then(NodeStatus::state);
                 (
                     Some(map.cluster) == own,
-                    Some(map.cluster) != self.params.abandoned,
                     self.params.seeds.contains(&finding.target),
                     finding.reply.is_conclusive(),
-                    state.map(ClusterState::precedence),
                     map.idx,
                 )
             },
@@ -398,19 +401,20 @@ impl Discovery {
         })
     }
 
-    fn is_acceptable(&self, now: Instant, finding: &Finding, map: &Map) -> bool {
-        if Some(map.cluster) == self.params.abandoned {
-            return now.since(self.started_at) >= PATIENCE;
+    fn is_acceptable(&self, finding: &Finding, map: &Map) -> bool {
+        if let Some(own) = self.params.joined.and_then(|joined| joined.cluster) {
+            return map.cluster == own;
         }
         let Some(log) = self.params.log.as_ref().filter(|log| log.map.cluster != map.cluster)
         else {
             return true;
         };
-        // Another cluster at a seed is a configuration error for the caller to report, unless it
-        // may be an accident that a merge will repair.
+        // Another cluster at a seed is a configuration error for the caller to report. But a stale
+        // record of a name must not keep a whole cluster from restarting, and neither must a
+        // former peer that has lost its directory.
         let is_former_peer = |status: &NodeStatus| log.map.node_by_name(&status.name).is_some();
         self.params.seeds.contains(&finding.target)
-            && self.expected_count().is_none()
+            && (self.expected_count().is_none() || log.is_single_node())
             && !finding.reply.status().is_some_and(is_former_peer)
     }
 
@@ -424,16 +428,9 @@ impl Discovery {
         }
         let replies = findings.iter().filter_map(|finding| finding.reply.status());
         let statuses: Vec<_> = replies.chain(self.callers.values().map(|(_, it)| it)).collect();
-        // A peer that restarted first may have bootstrapped a cluster of its own, which will merge.
-        // An unrelated cluster may use the same names, but not the same seeds.
-        let is_sibling = |state: &ClusterState| {
-            self.params.log.as_ref().is_some_and(|log| log.map.cluster != state.cluster)
-                && hash_seeds(&self.params.seeds).is_some_and(|own| state.seeds_hash == Some(own))
-        };
         let is_gone = |record: &NodeRecord| {
             let is_restarted = |status: &&NodeStatus| {
-                status.name == record.name
-                    && status.state().is_none_or(|it| !it.is_rooted() || is_sibling(it))
+                status.name == record.name && status.state().is_none_or(|it| !it.is_rooted())
             };
             let address = record.announced.peer.0.first();
             let mut at_address = findings.iter().filter(|it| Some(&it.target) == address);
@@ -453,6 +450,7 @@ impl Discovery {
     /// Returns the number of nodes that a bootstrap requires, or `None` if there must be none.
     fn expected_count(&self) -> Option<usize> {
         match self.params.policy {
+            _ if self.params.joined.is_some() => None,
             Policy::Bootstrap { expected } | Policy::BootstrapIfGone { expected } => Some(expected),
             Policy::Join | Policy::ForceStart => None,
         }
@@ -462,10 +460,9 @@ impl Discovery {
     fn wins_election(&mut self, now: Instant, findings: &[Finding]) -> bool {
         self.obstacle = Obstacle::NoCluster;
         let Some(expected) = self.expected_count() else { return false };
-        let present = self.present_count(findings);
-        if present < expected {
-            self.obstacle = Obstacle::TooFewNodes { present, expected };
-        }
+        let obstacle = self.bootstrap_obstacle(expected, findings);
+        let is_complete = obstacle.is_none();
+        self.obstacle = obstacle.unwrap_or(Obstacle::NoCluster);
         let is_clear = |finding: &Finding| {
             matches!(finding.reply, Reply::Refused)
                 || finding.reply.status().is_some_and(|status| status.state().is_none())
@@ -476,7 +473,7 @@ impl Discovery {
         });
         self.unclear_since = unclear.collect();
         let is_cautious = matches!(self.params.policy, Policy::BootstrapIfGone { .. });
-        self.is_eligible = present >= expected && (!is_cautious || self.unclear_since.is_empty());
+        self.is_eligible = is_complete && (!is_cautious || self.unclear_since.is_empty());
         let step = match self.is_eligible {
             true => {
                 election::next(self.params.nonce, self.is_candidate, &self.rivals(now, findings))
@@ -490,14 +487,29 @@ impl Discovery {
         step == ElectionStep::Bootstrap
     }
 
-    /// Returns the number of starting nodes, including this one. A node counts once, even if it
-    /// has several addresses.
-    fn present_count(&self, findings: &[Finding]) -> usize {
+    /// Returns why the nodes that are up may not create a cluster, if they may not. A node counts
+    /// once, even if it has several addresses.
+    fn bootstrap_obstacle(&self, expected: usize, findings: &[Finding]) -> Option<Obstacle> {
         let replies = findings.iter().filter_map(|finding| finding.reply.status());
         let statuses = replies.chain(self.callers.values().map(|(_, status)| status));
-        let starting = statuses.filter(|status| status.state().is_none()).map(|it| &it.name);
-        let names: BTreeSet<&NodeName> = starting.chain([&self.params.name]).collect();
-        names.len()
+        let mut names = BTreeSet::from([&self.params.name]);
+        for status in statuses {
+            match status.stage {
+                Stage::Starting { rank: RANK_USED, .. } => {
+                    return Some(Obstacle::UsedNode { name: status.name.clone() });
+                }
+                Stage::Starting { .. } => _ = names.insert(&status.name),
+                Stage::Running { .. } => {}
+            }
+        }
+        if names.len() < expected {
+            return Some(Obstacle::TooFewNodes { present: names.len(), expected });
+        }
+        let has_answered = |seed: &Arc<str>| {
+            findings.iter().any(|it| it.target == *seed && it.reply.status().is_some())
+        };
+        let seed = self.params.expected_seeds.iter().find(|seed| !has_answered(seed))?;
+        Some(Obstacle::SilentSeed { seed: Arc::clone(seed) })
     }
 
     /// Returns the other processes as the election sees them.

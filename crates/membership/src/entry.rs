@@ -8,6 +8,7 @@ use crate::discovery::{DiscoveryParams, Policy};
 
 /// Where a running process looks for other nodes.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent circumstances of a start")]
 pub struct Seeds {
     /// The addresses at which discovery found the cluster. The process registers through them.
     pub found: Vec<Arc<str>>,
@@ -15,8 +16,14 @@ pub struct Seeds {
     pub configured: Vec<Arc<str>>,
     /// Whether the process may bootstrap a cluster if it finds none at `configured`.
     pub may_bootstrap: bool,
-    /// The cluster that the process left in a merge.
-    pub abandoned: Option<ClusterId>,
+    /// Whether the system chose the peer port, so that a recall can only be meant for another node.
+    pub ignores_recalls: bool,
+    /// Whether the process is a new node under the name of a removed one. It takes its share of the
+    /// slots, whereas the removed node itself would return as a standby.
+    pub replaces_removed: bool,
+    /// Whether the operator lets the process continue from its log if the quorum is permanently
+    /// lost and no member survives.
+    pub is_forced: bool,
 }
 
 /// Returns a hash of `seeds` that ignores their order and is the same in every build (a sum of
@@ -35,9 +42,9 @@ pub(super) fn hash_seeds(seeds: &[Arc<str>]) -> Option<u64> {
 pub enum Rejoin {
     /// The cluster has declared the member dead. `peers` are the addresses of the others.
     DeclaredDead { peers: Vec<Arc<str>> },
-    /// The process leaves the cluster `abandoned` for the one at `peers`. Its metadata log, if it
-    /// has one, must be set aside.
-    Merge { peers: Vec<Arc<str>>, abandoned: ClusterId },
+    /// The cluster at `peers` has recalled the process, whose own cluster `abandoned` is unused.
+    /// Its metadata log, if it has one, must be set aside.
+    Recalled { peers: Vec<Arc<str>>, abandoned: ClusterId },
     /// The process never became a member, and the cluster whose map it fetched is gone.
     Rediscover,
 }
@@ -51,18 +58,18 @@ impl Rejoin {
         Self::DeclaredDead { peers: peers.collect() }
     }
 
-    /// Returns the cluster that the process leaves in a merge.
+    /// Returns the unused cluster that the process gives up.
     #[must_use]
     pub fn abandoned(&self) -> Option<ClusterId> {
         match self {
-            Self::Merge { abandoned, .. } => Some(*abandoned),
+            Self::Recalled { abandoned, .. } => Some(*abandoned),
             Self::DeclaredDead { .. } | Self::Rediscover => None,
         }
     }
 
     /// Turns the parameters of a first discovery into those for this rejoin.
     pub fn adjust(&self, params: &mut DiscoveryParams) {
-        let (Self::DeclaredDead { peers } | Self::Merge { peers, .. }) = self else { return };
+        let (Self::DeclaredDead { peers } | Self::Recalled { peers, .. }) = self else { return };
         params.policy = match params.policy {
             Policy::Bootstrap { expected } | Policy::BootstrapIfGone { expected } => {
                 Policy::BootstrapIfGone { expected }
@@ -73,6 +80,5 @@ impl Rejoin {
             Policy::Join | Policy::ForceStart => Policy::Join,
         };
         params.seeds.extend(peers.iter().cloned());
-        params.abandoned = self.abandoned();
     }
 }

@@ -206,7 +206,6 @@ fn deliver(peers: &mut Peers, frame: &[u8]) -> bool {
             | PeerOutput::ChannelOpen { .. }
             | PeerOutput::Refused { .. }
             | PeerOutput::Rejected { .. }
-            | PeerOutput::RecallAccepted { .. }
             | PeerOutput::Probed { .. } => panic!("no outbound connection exists"),
         }
     }
@@ -244,7 +243,7 @@ fn hello_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
             peers.send_control(now, target, &Control::LeaderQuery, map, &mut out);
         }
         1 => {
-            let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
+            let message = Message::new(Slot::MIN, Body::GaveUp { sid: 1 });
             let mut messages = Frames::default();
             messages.push(FIRST_MEMBER, &message);
             peers.send_data(now, messages, map, &mut out);
@@ -349,7 +348,7 @@ mod tests {
             [&[lane], &len[..], &frame].concat()
         };
         check(&framed(0, Control::MapSnapshot { map: Arc::new(map) }.to_bytes()), &frames);
-        let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
+        let message = Message::new(Slot::MIN, Body::GaveUp { sid: 1 });
         check(&framed(1, message.to_bytes()), &frames);
         check(&framed(2, Frame::ForwardedRequest(request).to_bytes()), &frames);
         // Relay header: source, destination, lane, how the source receives from the destination,

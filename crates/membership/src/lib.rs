@@ -31,7 +31,6 @@ use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::NodeName;
-use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
 use ringhold_cluster::meta::check::Violation;
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
@@ -40,6 +39,7 @@ use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::replication::Proposals;
 use ringhold_cluster::transfer_queues::SendQueue;
 use ringhold_shard::member::MemberShards;
+use ringhold_shard::write_log::LogState;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Now};
@@ -192,10 +192,16 @@ pub enum Output {
     },
     /// Run a survey, then report [`Input::Findings`]. Only one runs at a time.
     Survey { survey: Survey },
-    /// A seed at this address belongs to another cluster.
+    /// See [`Controller::other_cluster`].
     OtherCluster { address: Arc<str> },
-    /// This node has started a new metadata log, because the quorum was permanently lost.
-    TookOver { replicas: Replicas },
+    /// The cluster at this address misses a node with this one's name and address. This node has a
+    /// cluster of its own that has been used, so it must stop serving and keep its files. The
+    /// machine ignores further inputs.
+    Displaced { address: Arc<str> },
+    /// The quorum was permanently lost, so this node has started a new log with every slot reset.
+    RestartedEmpty,
+    /// The quorum is permanently lost, and only an operator may accept the consequences.
+    QuorumGone,
     /// The process must drop all its data and run discovery again. The machine ignores further
     /// inputs.
     Rejoin { rejoin: Rejoin },
@@ -350,6 +356,14 @@ impl MemberMachine {
     #[must_use]
     pub fn with_clock(self, clock: Arc<NodeClock>) -> Self {
         Self { clock: ClockSync::new(clock), ..self }
+    }
+
+    /// Makes this machine hold back the commands that must wait for `log`. Call this before the
+    /// first step.
+    #[must_use]
+    pub fn with_write_log(mut self, log: &Arc<LogState>) -> Self {
+        self.controller.set_write_log(Arc::clone(log));
+        self
     }
 
     /// Returns the state of the clock agreement.
@@ -526,7 +540,11 @@ impl MemberMachine {
                 }
                 CoreOutput::Survey { survey } => out.push(Output::Survey { survey }),
                 CoreOutput::OtherCluster { address } => out.push(Output::OtherCluster { address }),
-                CoreOutput::TookOver { replicas } => out.push(Output::TookOver { replicas }),
+                CoreOutput::Displaced { address } => {
+                    return self.end(Output::Displaced { address }, out);
+                }
+                CoreOutput::RestartedEmpty => out.push(Output::RestartedEmpty),
+                CoreOutput::QuorumGone => out.push(Output::QuorumGone),
                 CoreOutput::Rejoin { rejoin } => return self.end(Output::Rejoin { rejoin }, out),
                 CoreOutput::Persist { persist } => out.push(self.write(&persist)),
                 CoreOutput::Superseded => return self.end(Output::Superseded, out),
@@ -625,9 +643,6 @@ impl MemberMachine {
                     let frame = self.controller.answer_survey(now.instant, &caller);
                     out.push(Output::Send { connection, frame });
                 }
-                PeerOutput::RecallAccepted { node } => {
-                    self.step_controller(now, CoreInput::RecallAccepted { node }, shards, out);
-                }
                 PeerOutput::Recalled { connection, recall } => {
                     self.on_recall(connection, recall, out);
                 }
@@ -655,6 +670,9 @@ impl MemberMachine {
     fn on_recall(&mut self, connection: u64, recall: Recall, out: &mut Vec<Output>) {
         if self.controller.is_already_joining(&recall) {
             return out.push(Output::Send { connection, frame: RECALL_ACCEPTED.to_vec() });
+        }
+        if self.controller.ignores_recalls() {
+            return;
         }
         self.pending_recall = Some((connection, recall));
         self.emit_pending_recall(out);
@@ -711,6 +729,7 @@ impl MemberMachine {
             });
         }
         if needs_mark {
+            self.controller.note_unmarked_entries();
             let command = Command::MarkProtected { by };
             self.step_controller(now, CoreInput::Operate { command }, shards, out);
         }

@@ -133,8 +133,6 @@ pub(crate) enum PeerOutput {
     },
     /// Another process surveys this one. Reply on the same connection.
     Surveyed { connection: u64, caller: Box<NodeStatus> },
-    /// A recalled process has agreed to join.
-    RecallAccepted { node: NodeId },
     /// A cluster recalls the node at this process's address. The recall is pending until the
     /// connection closes.
     Recalled { connection: u64, recall: Recall },
@@ -661,10 +659,9 @@ impl Peers {
             self.end_probe(member, ProbeOutcome::Replied { nonce }, out);
             return Ok(());
         }
-        if let Target::Recall(node) = target {
-            let reply = (frame == RECALL_ACCEPTED).then_some(PeerOutput::RecallAccepted { node });
-            out.push(reply.ok_or(Malformed::OutOfRange { field: "reply to a recall" })?);
-            return Ok(());
+        if let Target::Recall(_) = target {
+            let malformed = Malformed::OutOfRange { field: "reply to a recall" };
+            return if frame == RECALL_ACCEPTED { Ok(()) } else { Err(malformed) };
         }
         let control = Control::from_bytes(frame)?;
         if let Some(link) = self.links.get_mut(&target) {

@@ -2,8 +2,8 @@
 //! belong to.
 //!
 //! Surveys work without a leader and between clusters. A starting process uses them to find its
-//! cluster ([`super::discovery`]), and a running one to find moved peers, lost voters and
-//! accidental clusters ([`super::recovery`]). The I/O layer resolves the names, opens one
+//! cluster ([`super::discovery`]), and a running one to find moved peers, lost voters
+//! ([`super::recovery`]) and other clusters. The I/O layer resolves the names, opens one
 //! connection per address and reports all findings at once.
 //!
 //! A request is a hello followed by the asker's own status, so both sides learn of each other.
@@ -61,27 +61,26 @@ pub struct ClusterState {
     pub address: Arc<str>,
     pub cluster: ClusterId,
     pub map_idx: MapIdx,
-    /// The id of the cluster's next new node, which grows with every name that ever joined.
+    /// The id of the cluster's next new node. Only a node of 0.4.0 reads it.
     pub node_next: NodeId,
     /// The member that the process is, or `None` before it has registered.
     pub member: Option<Member>,
     /// Whether a leader backed by a quorum replied to the process recently.
     pub has_leader: bool,
-    /// Whether the process may still serve under its metadata lease.
-    pub has_lease: bool,
+    /// Whether the process forbids an empty restart: it may still serve under its metadata lease,
+    /// or only an operator may give up its state.
+    pub forbids_reset: bool,
     /// The process's replica of the metadata log, if it has one.
     pub log: Option<LogState>,
-    /// The members that exited while this one was in contact with the leader and all its peers.
-    pub witnessed_exits: Vec<Member>,
+    /// Always empty. A node of 0.4.0 decodes this field.
+    pub reserved_members: Vec<Member>,
     /// A hash of the process's seeds, or `None` if it has none.
     pub seeds_hash: Option<u64>,
-    /// The other clusters that the process has recently found at its seeds.
-    pub found_at_seeds: Vec<ClusterId>,
-    /// Those of `found_at_seeds` whose first node has the name of this cluster's missing first
-    /// node. A recall does not reach a node that restarted at another address.
-    pub recalled_at_seeds: Vec<ClusterId>,
-    /// The cluster that the process left in a merge.
-    pub abandoned: Option<ClusterId>,
+    /// The other clusters that the process has recently found at its seeds, or that recall it.
+    pub other_clusters: Vec<ClusterId>,
+    /// Always empty. A node of 0.4.0 decodes these fields.
+    pub reserved_clusters: Vec<ClusterId>,
+    pub reserved_cluster: Option<ClusterId>,
     /// The addresses of unregistered processes of this cluster that recently surveyed this one.
     /// Voters that have all moved find each other this way through a seed that is not a voter.
     pub callers: Vec<Arc<str>>,
@@ -94,13 +93,13 @@ encoded_struct!(ClusterState {
     node_next,
     member,
     has_leader,
-    has_lease,
+    forbids_reset,
     log,
-    witnessed_exits,
+    reserved_members,
     seeds_hash,
-    found_at_seeds,
-    recalled_at_seeds,
-    abandoned,
+    other_clusters,
+    reserved_clusters,
+    reserved_cluster,
     callers,
 });
 
@@ -118,12 +117,6 @@ impl ClusterState {
     /// fetched the map does not.
     pub(super) fn is_rooted(&self) -> bool {
         self.member.is_some() || self.log.is_some()
-    }
-
-    /// Returns a key that is greater for the cluster that survives a merge: the one that has had
-    /// more nodes, or else the older one. The key of a cluster never decreases, so merges converge.
-    pub(super) fn precedence(&self) -> (NodeId, std::cmp::Reverse<ClusterId>) {
-        (self.node_next, std::cmp::Reverse(self.cluster))
     }
 }
 

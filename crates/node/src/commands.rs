@@ -314,9 +314,7 @@ macro_rules! define_run {
         pub(crate) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             match id {
                 $(CommandId::$id => $module::$handler(call),)*
-            }?;
-            call.note_removal(id);
-            Ok(())
+            }
         }
     };
 }

@@ -43,7 +43,6 @@ use self::messaging::Messaging;
 use self::priority::Priority;
 use self::source::Source;
 use self::transaction::Queue;
-use crate::state::unsaved::FlushedSet;
 use crate::telemetry::monitor::Subscription;
 
 /// Maximum number of keys that one connection can watch.
@@ -94,8 +93,6 @@ pub struct ConnectionState {
     pub(crate) rdb_request: Option<Box<RdbRequest>>,
     /// Whether the primaries must report the calls of the current request to this node's monitors.
     pub(crate) is_monitored: bool,
-    /// The namespaces that the current request flushes, if its reply must wait until that is saved.
-    pub(crate) flushed: FlushedSet,
     /// The only slot of the last request to a namespace with full isolation.
     pub(crate) isolated_slot: Option<Slot>,
     /// The numbers of bytes received and of requests executed.
@@ -218,7 +215,6 @@ impl ConnectionState {
             wants_only_snapshot: false,
             rdb_request: None,
             is_monitored: false,
-            flushed: FlushedSet::default(),
             isolated_slot: None,
             totals: [0; 2],
             transaction: None,

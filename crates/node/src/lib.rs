@@ -31,6 +31,7 @@ pub mod layout;
 pub mod lifecycle;
 pub mod load;
 pub mod loading;
+pub mod log_progress;
 mod memcache;
 mod mover;
 pub mod namespaces;
@@ -43,6 +44,7 @@ pub mod stats;
 pub mod telemetry;
 mod timeouts;
 pub mod unknown_commands;
+pub mod write_log;
 
 #[cfg(test)]
 mod tests;

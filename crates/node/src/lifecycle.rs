@@ -41,7 +41,6 @@ use self::refill::RefillTracker;
 use self::stored_settings::StoredSettings;
 use crate::commands::settings::MEMORY;
 use crate::namespaces::configure;
-use crate::snapshot::flushes::LinkReport;
 use crate::state::NodeState;
 
 /// How a process starts.
@@ -131,7 +130,6 @@ pub struct Lifecycle {
     settings: StoredSettings,
     isolation: switches::Isolation,
     ports: switches::PortRecord,
-    links: LinkReport,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
     memory: Option<u64>,
@@ -187,7 +185,6 @@ impl Lifecycle {
             settings,
             isolation: switches::Isolation::default(),
             ports: switches::PortRecord::default(),
-            links: LinkReport::default(),
             preset,
             memory,
             view: None,
@@ -230,7 +227,8 @@ impl Lifecycle {
         commands.extend(self.view.as_ref().and_then(|view| self.settings.store(view, node, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.level.poll(&view.map, now)));
         commands.extend(self.view.as_ref().and_then(|view| self.ports.poll(view, node, now)));
-        commands.extend(self.view.as_ref().and_then(|view| self.links.poll(view, node, now)));
+        let review = |view| node.write_log.review(view, node.budget.limit(), now);
+        commands.extend(self.view.as_deref().and_then(review));
         commands
     }
 
@@ -257,19 +255,21 @@ impl Lifecycle {
         Some(stepped.commands)
     }
 
-    /// Stops serving all slots if this node is standalone and holds no entries. Returns whether it
-    /// did, in which case no acknowledged write is lost, or `None` if a long request is running.
-    pub fn stop_serving_if_empty(&mut self, ctx: &mut Context<'_>) -> Option<bool> {
+    /// Stops serving all slots if this node is standalone and no client has written to it. Returns
+    /// whether it did, or `None` if a long request is running.
+    pub fn stop_serving_if_unused(&mut self, ctx: &mut Context<'_>) -> Option<bool> {
         if !self.is_standalone() {
             return Some(false);
         }
         let mut pause = ctx.try_pause()?;
         let is_empty = ctx.shards.read_each().all(|shard| shard.store().stats().entries == 0);
-        if is_empty {
+        let is_unused =
+            is_empty && ctx.node.write_count() == 0 && ctx.node.tunables.unstored().is_empty();
+        if is_unused {
             replicate_without_slots(ctx.node, ctx.shards, &mut pause);
             self.mode = Mode::Replicated;
         }
-        Some(is_empty)
+        Some(is_unused)
     }
 
     fn publish(&mut self, view: &Arc<View>, ctx: &mut Context<'_>) -> Option<()> {
@@ -298,8 +298,9 @@ impl Lifecycle {
             self.compare_preset(view, ctx.out);
         }
         self.follow_backups(&view.map, ctx)?;
-        ctx.node.loading.follow(view, ctx.now);
+        ctx.node.loading.follow(view);
         ctx.node.latest_view.set(Arc::clone(view));
+        ctx.node.write_log.follow(&view.map);
         switches::follow_role(view, ctx.node);
         self.apply_memory_limit(&view.map, ctx);
         if let Some(limit) = view.map.assigned_memory(view.me.node).filter(|_| self.view.is_none())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::backups::JobKind;
 use ringhold_cluster::map::view::View;
-use ringhold_types::time::{Instant, Now};
+use ringhold_types::time::Instant;
 
 /// The error for a request that has to wait for a load. Some clients compare the whole text.
 pub const LOADING: &str = "LOADING Redis is loading the dataset in memory";
@@ -24,9 +24,7 @@ pub struct Loading {
     is_restoring: AtomicBool,
     may_restore: AtomicBool,
     is_held: AtomicBool,
-    has_restoring_peer: AtomicBool,
     refill_until: AtomicU64,
-    restored_us: AtomicU64,
 }
 
 impl Loading {
@@ -75,30 +73,13 @@ impl Loading {
         self.may_restore.store(may_restore, Release);
     }
 
-    /// Returns whether another node would restore its backup after a power cut.
-    #[inline]
-    pub(crate) fn has_restoring_peer(&self) -> bool {
-        self.has_restoring_peer.load(Acquire)
-    }
-
-    /// Returns when the last automatic restore ended, in microseconds of Unix time, or 0.
-    #[must_use]
-    pub fn restored_us(&self) -> u64 {
-        self.restored_us.load(Acquire)
-    }
-
-    pub(crate) fn follow(&self, View { map, me, .. }: &View, now: Now) {
+    pub(crate) fn follow(&self, View { map, me, .. }: &View) {
         let is_any_loading = map.loading_nodes().next().is_some() || map.awaits_start(*me);
         self.is_any_loading.store(is_any_loading, Release);
         self.is_self_loading.store(map.loading_nodes().any(|node| node == me.node), Release);
-        let has_peer =
-            map.backup_directories().any(|(by, it)| it.is_restoring && by.node != me.node);
-        self.has_restoring_peer.store(has_peer, Release);
         let is_restoring = map.backups().job.is_some_and(|job| job.kind == JobKind::Restore)
             && map.backup_directories().any(|(_, it)| it.is_restoring);
-        if self.is_restoring.swap(is_restoring, Release) {
-            self.restored_us.store(now.unix_micros, Release);
-        }
+        self.is_restoring.store(is_restoring, Release);
     }
 
     /// Records that a backup of a cluster of this size is being restored.

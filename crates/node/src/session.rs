@@ -223,7 +223,7 @@ impl Session {
     /// Returns whether the next command has taken effect, or may have, on other members.
     #[must_use]
     pub fn has_begun_next_command(&self) -> bool {
-        matches!(self.continuation.work(), Some(Work::Transaction(..) | Work::Flush(_)))
+        matches!(self.continuation.work(), Some(Work::Transaction(..)))
     }
 
     /// Discards the commands that have not been executed and marks the connection for closing.

@@ -13,7 +13,6 @@
 pub mod cut;
 pub(crate) mod export;
 pub mod file;
-pub mod flushes;
 pub mod fuzzing;
 pub mod import;
 pub mod load;

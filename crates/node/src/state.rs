@@ -1,7 +1,7 @@
 //! State that all sessions of a node share. Sessions only read it, apart from a few settings and
 //! gauges.
 
-pub mod unsaved;
+mod backup_due;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -24,7 +24,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
-use self::unsaved::Unsaved;
 use crate::auth::{DUMPDB_EQUIVALENTS, Users};
 use crate::colocation::drain::Drains;
 use crate::colocation::samples::Samples;
@@ -36,6 +35,7 @@ use crate::functions::Functions;
 use crate::layout::Layouts;
 use crate::load::Load;
 use crate::loading::Loading;
+use crate::log_progress::LogProgress;
 use crate::namespaces::Namespaces;
 use crate::output_limits::OutputWatch;
 use crate::split_writes::SplitWrites;
@@ -110,6 +110,7 @@ pub struct NodeState {
     pub latest_view: LatestView,
     /// Whether entries are being loaded from a file.
     pub loading: Loading,
+    pub write_log: LogProgress,
     /// The backups that are being read.
     pub cuts: Cuts,
     pub trainers: Trainers,
@@ -283,8 +284,8 @@ pub struct Process {
     pub has_been_ready: AtomicBool,
     /// Whether the node has a backup directory, which the map may not show yet.
     pub writes_backups: AtomicBool,
-    /// The changes that need a backup at once.
-    pub unsaved: Unsaved,
+    /// Whether a change needs a backup ahead of the schedule. The backup thread resets it.
+    pub is_backup_due: AtomicBool,
     /// The unknown commands that clients have sent, for the log.
     pub unknown_commands: UnknownCommands,
     /// Number of commands that have picked random elements. It seeds the next one.
@@ -391,6 +392,7 @@ impl NodeState {
             process: Process::default(),
             latest_view: LatestView::default(),
             loading: Loading::default(),
+            write_log: LogProgress::default(),
             cuts: Cuts::default(),
             trainers: Trainers::default(),
             due_reads: DueReads::default(),
@@ -406,6 +408,7 @@ impl NodeState {
         (0..self.geometry.shards).map(|idx| {
             let mut shard = ShardState::new(idx, &self.geometry, self.hash_seed, &self.budget);
             shard.set_broker(&self.broker);
+            shard.share_log_state(&self.write_log.state);
             shard.follow_settlements(Arc::clone(&self.settlements));
             shard
         })

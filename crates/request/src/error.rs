@@ -54,6 +54,12 @@ impl Failure {
         "TRYAGAIN there is no room yet: out of memory while eviction catches up, retry",
     );
 
+    /// No disk takes the write log of the keys.
+    pub const LOG_FAILS: Self = Self::limit_text(
+        "MISCONF Errors writing to the write log, so writes are refused: free or repair the disk of \
+         --snapshot-dir. The node's log has the cause",
+    );
+
     /// A connection would exceed the limit on watched keys.
     pub const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
     /// A client sent a command that only cluster members may send.

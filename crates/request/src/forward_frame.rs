@@ -19,6 +19,9 @@
 //!            otherwise 0. The reply echoes it
 //! sequence = number (8 bytes), predecessor (8 bytes), epoch, may-be-applied
 //! ```
+//!
+//! A step of a transaction across slots, and its reply, may end with the byte 12 and the sender's
+//! [sync point](ringhold_cluster::map::write_logs).
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_enum};
 use ringhold_cluster::replication::Ticket;
@@ -52,6 +55,7 @@ pub const REPLICATION_TAG: u8 = 8;
 const PROBE: u8 = 9;
 const REQUEST_NEAREST: u8 = 10;
 const HITS: u8 = 11;
+const SYNC_POINT: u8 = 12;
 
 /// Maximum length of an encoded [`Sequence`], in bytes.
 pub const SEQUENCE_LEN_MAX: usize = 8 + 8 + 10 + 1;
@@ -320,6 +324,16 @@ impl<'a> Frame<'a> {
     /// [`Malformed`] if `bytes` is not exactly one valid frame.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        Self::with_sync_point(bytes).map(|(frame, _)| frame)
+    }
+
+    /// Decodes a frame and its sync point, which is 0 if it has none.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::from_bytes`].
+    #[inline]
+    pub fn with_sync_point(bytes: &'a [u8]) -> Result<(Self, u64), Malformed> {
         let mut reader = Reader::new(bytes);
         let tag = u8::decode(&mut reader)?;
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
@@ -360,10 +374,20 @@ impl<'a> Frame<'a> {
             PROBE => Self::Probe { ticket, map },
             tag => return Err(Malformed::Unknown { field: "request", tag }),
         };
-        match reader.len() {
-            0 => Ok(frame),
-            len => Err(Malformed::Trailing { len }),
+        match reader.take(reader.len())? {
+            [] => Ok((frame, 0)),
+            [SYNC_POINT, point @ ..] => Ok((frame, u64::from_bytes(point)?)),
+            rest => Err(Malformed::Trailing { len: rest.len() }),
         }
+    }
+}
+
+/// Appends a sync point to an encoded frame, unless it is 0.
+#[inline]
+pub fn add_sync_point(frame: &mut Vec<u8>, point: u64) {
+    if point > 0 {
+        frame.push(SYNC_POINT);
+        point.encode(frame);
     }
 }
 
@@ -517,6 +541,9 @@ mod tests {
         ] {
             let bytes = frame.to_bytes();
             assert_eq!(Frame::from_bytes(&bytes), Ok(frame));
+            let mut marked = bytes.clone();
+            add_sync_point(&mut marked, 300);
+            assert_eq!(Frame::with_sync_point(&marked), Ok((frame, 300)));
             for len in 0..bytes.len() {
                 assert!(
                     Frame::from_bytes(&bytes[..len]).is_err(),

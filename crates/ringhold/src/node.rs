@@ -4,7 +4,6 @@ mod builder;
 mod instance;
 mod local;
 mod membership;
-mod merge;
 mod preload;
 mod scripts;
 mod supervisor;

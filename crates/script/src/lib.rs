@@ -30,7 +30,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 use running::CallSlot;
 pub use running::RunningCall;
-pub use source::{Digest, FlushWords, Script, Shebang};
+pub use source::{Digest, Script, Shebang};
 
 /// The default time limit of a script or a transaction.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);

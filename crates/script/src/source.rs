@@ -1,12 +1,8 @@
 //! The source of a script, its digest, and the flags of its shebang line.
 
-#[cfg(test)]
-mod tests;
-
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use sha1::{Digest as _, Sha1};
 
@@ -73,7 +69,6 @@ pub struct Script {
     /// Whether the source proves that the script touches only its declared keys.
     pub keeps_to_keys: bool,
     pub may_publish: bool,
-    pub flush_words: FlushWords,
     /// The host's note on where the script last ran, or 0.
     pub slot_hint: AtomicU32,
     shebang_len: usize,
@@ -83,118 +78,12 @@ pub struct Script {
     pub(super) is_used: AtomicBool,
 }
 
-/// The words in a script or its arguments that show which databases it may clear, and whether it
-/// may pass keys between them.
-#[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
-pub struct FlushWords {
-    has_flush: bool,
-    /// Whether one of them can reach another database than the caller's.
-    has_other_database: bool,
-    has_transfer: bool,
-    /// Whether the source may take the name of a command from an argument.
-    has_unnamed_call: bool,
-}
-
-impl FlushWords {
-    #[must_use]
-    pub fn in_source(source: &[u8]) -> Self {
-        let quoted = || source.split(|byte| b"'\"[]".contains(byte));
-        let is_quoted = |name: &[u8]| quoted().any(|it| it.eq_ignore_ascii_case(name));
-        let has_unnamed_call = (0..source.len()).any(|idx| is_unnamed_call(&source[idx..]))
-            || quoted().any(|it| it == b"call" || it == b"pcall");
-        let has = |name: &[u8]| mentions(source, name) && (has_unnamed_call || is_quoted(name));
-        Self { has_unnamed_call, ..Self::find(has, quoted()) }
-    }
-
-    /// Adds the words among the arguments of a script with this source.
-    #[must_use]
-    pub fn with_args(self, args: Args<'_>) -> Self {
-        if !self.has_unnamed_call {
-            return self;
-        }
-        let has = |name: &[u8]| args.values().any(|arg| arg.eq_ignore_ascii_case(name));
-        self.union(Self::find(has, args.values()))
-    }
-
-    /// "Move" and "copy" are common in names and comments, so they count only as whole `strings`.
-    fn find<'a>(has: impl Fn(&[u8]) -> bool, strings: impl Iterator<Item = &'a [u8]>) -> Self {
-        let (mut has_move, mut has_copy, mut has_db) = (false, false, false);
-        for string in strings {
-            has_move |= string.eq_ignore_ascii_case(b"move");
-            has_copy |= string.eq_ignore_ascii_case(b"copy");
-            has_db |= string.eq_ignore_ascii_case(b"db");
-        }
-        let has_swap = has(b"swapdb");
-        let has_both = has_swap || has(b"flushall");
-        Self {
-            has_flush: has_both || has(b"flushdb"),
-            has_other_database: has_both || has(b"select"),
-            has_transfer: has_swap || has_move || has_copy && has_db,
-            has_unnamed_call: false,
-        }
-    }
-
-    #[must_use]
-    pub fn union(self, other: Self) -> Self {
-        Self {
-            has_flush: self.has_flush || other.has_flush,
-            has_other_database: self.has_other_database || other.has_other_database,
-            has_transfer: self.has_transfer || other.has_transfer,
-            has_unnamed_call: self.has_unnamed_call || other.has_unnamed_call,
-        }
-    }
-
-    /// Returns whether the script may pass keys from one database to another.
-    #[must_use]
-    pub fn may_transfer(self) -> bool {
-        self.has_transfer
-    }
-
-    /// Returns whether the script may clear the caller's database.
-    #[must_use]
-    pub fn may_flush(self) -> bool {
-        self.has_flush
-    }
-
-    /// Returns whether it may clear any database.
-    #[must_use]
-    pub fn may_flush_others(self) -> bool {
-        self.has_flush && self.has_other_database
-    }
-}
-
-/// Returns whether `code` starts with a call whose command may not be a literal.
-fn is_unnamed_call(code: &[u8]) -> bool {
-    if let Some(rest) = code.strip_prefix(b"redis").or_else(|| code.strip_prefix(b"server")) {
-        return rest.trim_ascii_start().starts_with(b"[");
-    }
-    let field = code.strip_prefix(b".").unwrap_or_default().trim_ascii_start();
-    let args = field.strip_prefix(b"call").or_else(|| field.strip_prefix(b"pcall"));
-    args.is_some_and(|it| !starts_with_name(it))
-}
-
-/// Returns whether the first of a call's `args`, which start at their parenthesis, is a literal.
-fn starts_with_name(args: &[u8]) -> bool {
-    let first = args.trim_ascii_start().strip_prefix(b"(").unwrap_or_default().trim_ascii_start();
-    let [quote @ (b'\'' | b'"'), rest @ ..] = first else { return false };
-    let name_len = rest.iter().take_while(|it| it.is_ascii_alphabetic() || **it == b'_').count();
-    let after = rest[name_len..].strip_prefix(&[*quote]).unwrap_or_default();
-    matches!(after.trim_ascii_start().first(), Some(b',' | b')'))
-}
-
-/// Returns whether `source` has the lowercase `name` in any case.
-#[inline]
-fn mentions(source: &[u8], name: &[u8]) -> bool {
-    source
-        .windows(name.len())
-        .any(|word| word[0] | 0x20 == name[0] && word.eq_ignore_ascii_case(name))
-}
-
 impl Script {
     /// Returns whether `source` names `PUBLISH` or `SPUBLISH`.
     pub fn mentions_publish(source: &[u8]) -> bool {
-        mentions(source, b"publish")
+        source
+            .windows(7)
+            .any(|word| word[0] | 0x20 == b'p' && word.eq_ignore_ascii_case(b"publish"))
     }
 
     /// Checks the length and the shebang line of `source`, but does not compile it.
@@ -226,7 +115,6 @@ impl Script {
             source: source.into(),
             shebang: None,
             may_publish: Self::mentions_publish(source),
-            flush_words: FlushWords::in_source(source),
             keeps_to_keys: false,
             slot_hint: AtomicU32::new(0),
             shebang_len,

@@ -26,6 +26,7 @@ pub use modes::{BootstrapPolicy, DamagedLogPolicy, Drain, IoUring, MemorySource,
 #[doc(hidden)]
 pub use redis::RedisSettings;
 pub use ringhold_host::memory::machine::machine_memory;
+pub use ringhold_shard::write_log::Scope as WriteLog;
 pub use safeguard::Safeguard;
 
 /// Minimum memory limit of a node, in bytes. With less, a shard would have too few segments.

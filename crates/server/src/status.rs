@@ -57,9 +57,15 @@ pub enum MembershipEnd {
          run `ringhold node add` to add it again"
     )]
     Removed,
-    /// The node had bootstrapped its own cluster, which was still unused when a cluster that knows
-    /// its name recalled it. This is no longer reported, because the node rejoins by itself.
-    #[error("the cluster at {} has recalled this node: restart it with --join", .peers.join(", "))]
+    /// Another cluster misses a node with this one's name and address, but this node has a cluster
+    /// of its own that has been used. Its entries are still valid, and a stop saves them.
+    #[error(
+        "the cluster at {list} misses a node with this name and address, but this node has a used \
+         cluster of its own, so it has stopped and kept its files: to join without its entries, \
+         start it once with --fresh --join {list}; to keep it apart, remove it there with \
+         `ringhold node remove NAME --dead`",
+        list = .peers.join(",")
+    )]
     CalledBack {
         /// The peer addresses of members of the recalling cluster.
         peers: Vec<String>,
@@ -131,14 +137,6 @@ pub(super) enum Admission {
     /// The attempt must be repeated from discovery on.
     Again(Rejoin),
     Ended(Arc<MembershipEnd>),
-}
-
-/// Counts over all instances of a node.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RejoinCounts {
-    pub rejoins: u64,
-    /// Number of entries dropped in merges.
-    pub lost_entries: u64,
 }
 
 /// The state that other threads can wait on.
@@ -213,6 +211,8 @@ pub struct VoterStatus {
     pub round_trips: Vec<(Member, Duration)>,
     /// The time that failure detection adds, if nodes have stalled repeatedly, and otherwise zero.
     pub backoff: Duration,
+    /// See [`Controller::other_cluster`].
+    pub other_cluster: Option<Arc<str>>,
 }
 
 impl VoterStatus {
@@ -232,6 +232,7 @@ impl VoterStatus {
             term: controller.log().map(|log| log.term()),
             vote: controller.vote(),
             suspects: controller.suspects(now),
+            other_cluster: controller.other_cluster(now).cloned(),
             stuck: controller.stuck_voters().iter().filter_map(name).collect(),
             disk,
             lagging: controller.lagging_peers().iter().filter_map(name).collect(),
@@ -269,6 +270,18 @@ impl VoterStatus {
         voters.map(|(_, record)| record.name.as_str().to_owned()).collect()
     }
 
+    /// Returns whether the cluster has the nodes to survive the loss of a voter, but this node's
+    /// log does not have the voters for that yet.
+    pub fn awaits_voters(&self, View { map, me, .. }: &View) -> bool {
+        let count = map.members().filter(|it| map.may_vote(it.node)).count();
+        if count < 3 || map.settings.voters == 1 || !map.may_vote(me.node) {
+            return false;
+        }
+        // Of three nodes all must vote, even before the leader says so.
+        let is_needed = self.vote != Vote::NotNeeded || count == 3;
+        is_needed && (self.voters.as_ref().map_or(0, Vec::len) < 3 || !self.outgoing.is_empty())
+    }
+
     /// Returns the number of dead voters, or `None` if this node does not know the voters.
     pub fn missing_voters(&self, map: &Map) -> Option<usize> {
         let is_dead =
@@ -295,7 +308,8 @@ pub struct MemberStatus {
     invalidated_replicas: AtomicU64,
     /// Number of protocol violations by other nodes.
     violations: AtomicU64,
-    rejoin_counts: Mutex<RejoinCounts>,
+    /// Number of rejoins, over all instances of the node.
+    rejoin_count: AtomicU64,
     state: Mutex<WaitState>,
     changed: Condvar,
 }
@@ -311,7 +325,7 @@ impl Default for MemberStatus {
             cut_links: AtomicUsize::new(0),
             invalidated_replicas: AtomicU64::new(0),
             violations: AtomicU64::new(0),
-            rejoin_counts: Mutex::default(),
+            rejoin_count: AtomicU64::new(0),
             state: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -483,16 +497,14 @@ impl MemberStatus {
         }
     }
 
-    /// Continues the counts of the instance with status `old`, which lost `lost_count` entries.
-    pub fn count_rejoin(&self, old: &Self, lost_count: u64) {
-        let RejoinCounts { rejoins, lost_entries } = old.rejoin_counts();
-        *self.rejoin_counts.lock() =
-            RejoinCounts { rejoins: rejoins + 1, lost_entries: lost_entries + lost_count };
+    /// Continues the count of the instance with status `old`.
+    pub fn count_rejoin(&self, old: &Self) {
+        self.rejoin_count.store(old.rejoin_count() + 1, Ordering::Relaxed);
     }
 
-    /// Returns how often the node has rejoined, and what that cost.
-    pub fn rejoin_counts(&self) -> RejoinCounts {
-        *self.rejoin_counts.lock()
+    /// Returns how often the node has rejoined.
+    pub fn rejoin_count(&self) -> u64 {
+        self.rejoin_count.load(Ordering::Relaxed)
     }
 
     /// Waits up to `within` for the membership to end. Returns whether it did.

@@ -14,11 +14,11 @@ pub mod client_records;
 pub mod collections;
 pub mod content_types;
 mod delegation;
-pub mod deletions;
 pub mod effect;
 pub mod fill_leases;
 pub mod intents;
 pub mod invalidation;
+mod lease_grants;
 pub mod locks;
 pub mod member;
 pub mod moves;
@@ -36,10 +36,10 @@ pub mod testing;
 pub mod transaction;
 pub mod watch;
 mod watches;
+pub mod write_log;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::task::Waker;
 
 use removals::Removals;
 use replicated::Replication;
@@ -47,9 +47,8 @@ use ringhold_cluster::map::colocation::Colocations;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
-use ringhold_store::collection::Kind;
 use ringhold_store::entry::{
-    Change, Decision, EntryRef, Eviction, Log, Lookup, Outcome, UpdateError,
+    Change, Decision, EntryRef, Eviction, Log, Lookup, OldEntry, Outcome, UpdateError,
 };
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::large::{Arrival, IncomingValue, LargeWriter};
@@ -64,7 +63,7 @@ pub use snapshots::SavedSlot;
 use crate::diagnostics::Cause;
 use crate::messaging::KeyId;
 use crate::shard::client_records::ClientRecords;
-use crate::shard::fill_leases::{Claim, Grant, LeaseLost, Leases};
+use crate::shard::fill_leases::Leases;
 use crate::shard::invalidation::ChangeMarks;
 use crate::shard::observer::Observer;
 use crate::shard::receipts::Receipts;
@@ -112,7 +111,6 @@ struct ShardLog {
     changes: change_count::ChangeCount,
     /// The reasons for recent removals, or `None` if diagnostics are off.
     removals: Option<Box<Removals>>,
-    deletions: deletions::Deletions,
     seed: HashSeed,
     watches: Watches,
     leases: Leases,
@@ -135,6 +133,7 @@ struct ShardLog {
     last_transfer_id: u32,
     loading: BTreeMap<Slot, snapshots::Loading>,
     mode: OrderingMode,
+    write_log: write_log::LogBuffer,
 }
 
 /// Determines where the version of a change comes from.
@@ -176,6 +175,7 @@ impl Log for ShardLog {
             OrderingMode::Replicated(replication) => replication.clock_of(slot, self.now),
             OrderingMode::Applying(version) => {
                 let version = *version;
+                self.write_log.append(namespace, slot, &change, version);
                 // A change from another primary also invalidates local watches. Fill leases are
                 // ended by the replicated operation itself.
                 if !self.watches.is_empty() {
@@ -192,6 +192,7 @@ impl Log for ShardLog {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;
+        self.write_log.append(namespace, slot, &change, version);
         // A transaction detects every change, and its time, by the slot's last version.
         if let Change::Touch { .. } = change {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
@@ -220,11 +221,16 @@ impl Log for ShardLog {
     }
 
     #[inline]
+    fn note_old_entry(&mut self, old: Option<OldEntry>) {
+        self.write_log.note_old_entry(old);
+    }
+
+    #[inline]
     fn may_remove(&self, slot: Slot) -> bool {
         match &self.mode {
             // A standalone node is the serving primary of every slot and has no backups to wait
-            // for.
-            OrderingMode::Standalone => true,
+            // for. But the rest of a write log may yet extend a TTL.
+            OrderingMode::Standalone => self.loading.is_empty(),
             OrderingMode::Replicated(replication) => {
                 replication.may_remove(slot) && self.intents.may_expire(slot)
             }
@@ -311,7 +317,6 @@ impl ShardState {
                 removed: Removed::default(),
                 changes: change_count::ChangeCount::default(),
                 removals: None,
-                deletions: deletions::Deletions::new(geometry),
                 seed,
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
@@ -329,6 +334,7 @@ impl ShardState {
                 last_transfer_id: 0,
                 loading: BTreeMap::new(),
                 mode: OrderingMode::Standalone,
+                write_log: write_log::LogBuffer::new(),
             },
         }
     }
@@ -448,7 +454,7 @@ impl ShardState {
         if self.log.intents.has(key.at.slot) {
             self.expire_beside_intents(key, now);
         }
-        let (mut is_delete, mut is_rejected, mut is_collection) = (false, false, false);
+        let (mut is_delete, mut is_rejected) = (false, false);
         // An entry that cannot be evicted must also fit on the backups, so reject it while one of
         // them is short of memory.
         let eviction = self.store.eviction(key.namespace);
@@ -459,7 +465,6 @@ impl ShardState {
         let decide = |old: Option<EntryRef<'_>>| {
             let decision = decide(old);
             is_delete = matches!(decision, Decision::Delete);
-            is_collection = is_delete && old.is_some_and(|it| Kind::of(it.kind()).is_some());
             is_rejected = is_backup_full
                 && matches!(&decision, Decision::Put(put) if !eviction.applies_to(put.deadlines.lifetime()));
             if is_rejected { Decision::Keep } else { decision }
@@ -474,10 +479,6 @@ impl ShardState {
             && let OrderingMode::Replicated(replication) = &mut self.log.mode
         {
             replication.note_memory_pressure();
-        }
-        // A collection also goes when its last element does, which says nothing about other ones.
-        if is_delete && !is_collection {
-            self.note_deletion(key, now);
         }
         // Deleting a missing key must also end its fill lease, on every replica. The lease holder
         // has loaded data that is now stale and may complete the fill on another node.
@@ -562,66 +563,6 @@ impl ShardState {
         self.store.replace(probe, key.namespace, key.bytes, value, &mut self.log)
     }
 
-    /// Grants the fill lease for `key` to the caller for the duration `within`, unless another
-    /// client holds it.
-    pub fn claim_lease(
-        &mut self,
-        key: Key<'_>,
-        now: Now,
-        within: Duration,
-        ttl: Option<Duration>,
-    ) -> Claim {
-        self.log.begin(now);
-        let now = self.log.now_of(key.at.slot, now);
-        let claim = self.log.leases.claim(key.namespace, key.at, now, within, ttl);
-        if let Claim::Granted(grant) = claim {
-            self.replicate_lease(key, grant, now);
-        }
-        claim
-    }
-
-    /// Releases fill lease `number` for `key`, if it exists, because its holder will not fill the
-    /// key.
-    pub fn release_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
-        self.log.begin(now);
-        let now = self.log.now_of(key.at.slot, now);
-        let Ok(ttl) = self.log.leases.fill_ttl(key.namespace, key.at, number, now) else { return };
-        self.log.leases.end(key.namespace, key.at.hash);
-        // Replicate the release as a lease that has already expired.
-        self.replicate_lease(key, Grant { number, end: UnixTime(0), ttl }, now);
-    }
-
-    /// Appends a fill lease to its slot's replication log.
-    fn replicate_lease(&mut self, key: Key<'_>, grant: Grant, now: Now) {
-        let version = self.log.versions[key.at.slot.index() >> self.log.shards_log2].0;
-        let stamp = Stamp { clock_us: now.unix_micros, version };
-        if let OrderingMode::Replicated(replication) = &mut self.log.mode {
-            replication.append_lease(key.namespace, key.at, grant, stamp);
-        }
-    }
-
-    /// Returns the default time to live for a fill of `key` under lease `number`.
-    ///
-    /// # Errors
-    ///
-    /// [`LeaseLost`] if the lease has ended.
-    pub fn lease_ttl(
-        &self,
-        key: Key<'_>,
-        number: u64,
-        now: Now,
-    ) -> Result<Option<Duration>, LeaseLost> {
-        let now = self.log.now_of(key.at.slot, now);
-        self.log.leases.fill_ttl(key.namespace, key.at, number, now)
-    }
-
-    /// Registers `waker` to be woken if the fill lease for `key` ends before it expires. Returns
-    /// the time at which the caller must check again regardless, or `None` if there is no lease.
-    pub fn await_lease(&mut self, key: Key<'_>, now: Now, waker: &Waker) -> Option<UnixTime> {
-        let now = self.log.now_of(key.at.slot, now);
-        self.log.leases.wait(key.namespace, key.at, now, waker)
-    }
-
     /// Sets a namespace's quota for the node, in bytes, and which entries can be evicted.
     /// Returns whether the namespace is within the quota. Call it again until it is.
     ///
@@ -636,7 +577,9 @@ impl ShardState {
         now: Now,
     ) -> Result<bool, UpdateError> {
         self.log.begin(now);
-        self.store.configure(namespace, quota, eviction, now.unix(), &mut self.log)
+        let result = self.store.configure(namespace, quota, eviction, now.unix(), &mut self.log);
+        self.set_logged_policy(namespace, self.store.eviction(namespace));
+        result
     }
 
     /// Removes all entries and fill leases of a namespace from this shard.

@@ -17,6 +17,7 @@ pub(crate) mod faults;
 pub(crate) mod invariants;
 pub mod journal;
 mod limits;
+mod log_disk;
 pub(crate) mod map_changes;
 pub mod memory;
 mod messaging;
@@ -154,7 +155,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 17] = [
+pub const ENTRIES: [SystemEntry; 18] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -210,6 +211,7 @@ pub const ENTRIES: [SystemEntry; 17] = [
         make: || Box::new(Cluster { variant: Variant::Single, ..Cluster::default() }),
     },
     combined::ENTRY,
+    combined::power::ENTRY,
     limits::BUSY,
     limits::LIMITS,
     pipelines::ONCE,

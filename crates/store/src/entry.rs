@@ -396,11 +396,34 @@ pub enum ChangeValue<'a> {
     Collection(&'a Collection),
 }
 
+/// The entry that the next [`Change`] to a key replaces, edits or deletes.
+#[derive(Clone, Copy, Debug)]
+pub struct OldEntry {
+    /// Its lifetime before the change.
+    pub lifetime: Lifetime,
+    /// Its version, or `None` if it has expired and so counts as missing.
+    pub version: Option<Version>,
+}
+
+impl OldEntry {
+    #[inline]
+    pub(crate) fn of(entry: EntryRef<'_>, now: UnixTime) -> Self {
+        let version = (!entry.item.is_expired(now)).then(|| entry.version());
+        Self { lifetime: entry.item.lifetime(), version }
+    }
+}
+
 /// A caller-supplied sink that receives every change in order. Evictions are reported before the
 /// write that caused them.
 pub trait Log {
     /// Records a change and returns its version. The version returned for a touch is not stored.
     fn append(&mut self, ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version;
+
+    /// Announces the entry that the next change finds. Evictions may be reported in between. There
+    /// is no call for a new key on a fast path, or if the lifetime stays the same there.
+    fn note_old_entry(&mut self, old: Option<OldEntry>) {
+        let _: Option<OldEntry> = old;
+    }
 
     /// Returns whether expired entries of `slot` may be removed now.
     fn may_remove(&self, slot: Slot) -> bool;

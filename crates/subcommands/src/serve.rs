@@ -105,7 +105,11 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         node.membership(),
         stand_in.as_redis.map(|_| "Ready to accept connections tcp"),
     )?;
-    if let Some(why) = watch_membership(&node, &settings, &mut signals, &mut on_failure)? {
+    let ended = watch_membership(&node, &settings, &mut signals, &mut on_failure)?;
+    // A node that another cluster has displaced has the only copy of its entries, and saves them.
+    if let Some(why) =
+        ended.as_ref().filter(|it| !matches!(***it, MembershipEnd::CalledBack { .. }))
+    {
         return Err(anyhow!("{why}"));
     }
     supervision::notify_stopping();
@@ -123,7 +127,10 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         std::thread::park_timeout(Duration::from_millis(20));
     }
     let is_stopped = deadline.join().map_err(|_| anyhow!("the drain thread panicked"))?;
-    Ok(if is_stopped { Exit::Done } else { Exit::NotDone })
+    match ended {
+        Some(why) => Err(anyhow!("{why}")),
+        None => Ok(if is_stopped { Exit::Done } else { Exit::NotDone }),
+    }
 }
 
 /// Starts the node, and loads the file of Redis if that is due.
@@ -135,6 +142,7 @@ fn start(
     // Until the startup ends, a signal ends the process without a snapshot.
     settings.holds_clients =
         plan.has_load() || settings.snapshot_dir.is_some() || stand_in.pidfile.is_some();
+    settings.is_preloading = plan.has_load();
     let node = stand_in.start_node(settings)?;
     // A second start has failed by now, and left the file of the first alone.
     let pid_file = stand_in.write_pid();

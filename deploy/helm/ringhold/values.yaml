@@ -59,7 +59,7 @@ backups:
 
 # Each pod's volume, for the metadata log, snapshots and /tmp.
 storage:
-  # `auto` installs twice the memory for entries, at least 1Gi, and keeps the size in an upgrade.
+  # `auto` installs four times the memory for entries, at least 1Gi, and keeps the size in an upgrade.
   # It is 1Gi without snapshots, and in `helm template` and Argo CD, so set a size there.
   size: auto
   className: ""

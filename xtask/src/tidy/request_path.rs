@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::cycles::{ModuleGraph, shipped_code};
 
 /// A module may refer only to those after it. The modules that are not listed come last.
-const LAYERS: &str = "dispatch lifecycle session mover cross_slot forward memcache commands snapshot input connection authorize timeouts state";
+const LAYERS: &str = "dispatch lifecycle session mover cross_slot forward memcache commands write_log snapshot input connection authorize timeouts state";
 /// The modules of the request path. Their children form no cycle either.
 const PATH: [&str; 4] = ["dispatch", "session", "forward", "input"];
 /// Maximum number of methods of a type in those modules, over all files.

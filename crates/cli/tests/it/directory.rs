@@ -1,5 +1,7 @@
 //! Tests of the directory that `serve` has by default, and of `--fresh`.
 
+mod write_log;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -200,12 +202,12 @@ fn fresh_start_restores_no_backup_of_its_directory() {
 }
 
 #[test]
-fn dump_is_loaded_again_after_a_crash_of_a_node_without_backups() {
+fn dump_is_loaded_again_after_a_crash_of_a_node_without_a_log_or_backups() {
     let (host, source) = (Host::new(), Server::start("a", &[]));
     assert_eq!(source.command("SET n 10"), "+OK");
     output(&source, &format!("export {}", host.home.arg("dump.rdb")));
     for (expected, is_crash) in [(11, true), (11, false), (12, true), (11, true)] {
-        let node = host.start(&["--dbfilename", "dump.rdb"], "");
+        let node = host.start(&["--dbfilename", "dump.rdb", "--write-log", "off"], "");
         assert_eq!(host.request("INCR n"), expected);
         eventually("the start has deleted the snapshot", || {
             let mut paths = fs::read_dir(host.directory()).unwrap().map(|it| it.unwrap().path());

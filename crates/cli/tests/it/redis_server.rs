@@ -132,10 +132,11 @@ fn dump_is_renamed_before_the_reply_to_the_first_save() {
 
 #[test]
 fn dump_that_was_not_renamed_after_a_save_is_recognized() {
-    let (folder, flags) = (Folder::default(), ["--snapshot-dir", ".", "--node", "a"]);
+    let folder = Folder::default();
+    let flags = ["--snapshot-dir", ".", "--node", "a", "--write-log", "off"];
     write_dump(&folder, &REDIS, 0);
     stop(check_start(&folder, &flags, 1));
-    // A node without backups leaves this, and so does a crash just after a save.
+    // A node with neither a log nor backups leaves this, and so does a crash just after a save.
     assert_eq!(names_with(&folder, "rdb"), ["dump.rdb", "rdb.pending"]);
     check_start(&folder, &[&flags[..], &["--backup-dir", "b", "--restore-backup"]].concat(), 2);
     assert_eq!(names_with(&folder, "rdb"), ["dump.rdb.old"]);
@@ -232,7 +233,7 @@ fn variable_for_the_directory_does_not_leave_saved_entries_behind() {
 
 #[test]
 fn one_start_names_all_problems() {
-    let flags = "--appendonly yes --replicaof a 1 --port x --save 1 --databases 32";
+    let flags = "--cluster-enabled yes --replicaof a 1 --port x --save 1 --databases 32";
     let flags = Vec::from_iter(flags.split(' '));
     let (code, log) = spawn(&Folder::default(), &free_address(), &flags).await_exit();
     let mut names = flags.iter().filter_map(|it| it.strip_prefix("--"));
@@ -331,12 +332,16 @@ fn saved_entries_that_would_not_be_loaded_stop_the_start() {
     for flags in [["--save", ""], ["--data-dir", "other"], ["--snapshot-dir", "other"]] {
         check_refusal(&folder, &flags, "saved entries that this server would not load");
     }
-    // After a crash, only a backup has them.
+    // After a crash, only the log and a backup have them.
     let process = check_start(&folder, &[], 2);
     eventually("the snapshot is deleted", || names_with(&folder, ".snapshot").is_empty());
     drop(process);
     check_refusal(&folder, &["--save", ""], "would not load");
     fs::rename(folder.join("backups"), folder.join("kept")).unwrap();
+    check_refusal(&folder, &["--save", ""], "would not load");
+    for name in names_with(&folder, ".writes") {
+        fs::remove_file(folder.join(name)).unwrap();
+    }
     check_start(&folder, &["--save", ""], 1);
 }
 
@@ -347,9 +352,10 @@ fn signal_just_after_the_first_write_saves_it() {
     check_start(&folder, &flags, 2);
 }
 
-#[test]
-fn backups_leave_the_snapshot_its_space() {
-    let (folder, address) = (Folder::default(), free_address());
+/// Starts a server on a disk of 16 MiB, of which the metadata log reserves a quarter. Returns
+/// `None` if this user cannot mount one.
+fn start_on_small_disk(folder: &Folder, flags: &[&str]) -> Option<(Process, Client)> {
+    let address = free_address();
     let on_small_disk = |program| {
         let mut command = Command::new("unshare");
         let script = r#"mount -t tmpfs -o size=16m tmpfs "$0" && cd "$0" && exec "$@""#;
@@ -357,14 +363,33 @@ fn backups_leave_the_snapshot_its_space() {
         command
     };
     if !on_small_disk("true").output().is_ok_and(|it| it.status.success()) {
-        return println!("skipped: this user cannot mount a file system");
+        return None;
     }
-    let process = spawn_with(&mut on_small_disk(exe()), &folder, &address, &[]);
+    let process = spawn_with(&mut on_small_disk(exe()), folder, &address, flags);
     eventually("the server is up", || {
         TcpStream::connect(&address).is_ok() && Client::connect(&address).request("DBSIZE") == 0
     });
-    let mut client = Client::connect(&address);
-    // The metadata log reserves a quarter of the disk.
+    Some((process, Client::connect(&address)))
+}
+
+#[test]
+fn write_log_is_compacted_before_it_fills_a_small_disk() {
+    let folder = Folder::default();
+    let Some((_process, mut client)) = start_on_small_disk(&folder, &[]) else {
+        return println!("skipped: this user cannot mount a file system");
+    };
+    let value = "v".repeat(50_000);
+    for idx in 0..800 {
+        assert_eq!(client.request(&format!("SET k{} {value}", idx % 20)), "+OK", "write {idx}");
+    }
+}
+
+#[test]
+fn backups_leave_the_snapshot_its_space() {
+    let (folder, flags) = (Folder::default(), ["--write-log", "off"]);
+    let Some((process, mut client)) = start_on_small_disk(&folder, &flags) else {
+        return println!("skipped: this user cannot mount a file system");
+    };
     for idx in 0..7 {
         // Random bytes take their full length in a compressed file.
         let mut prng = Prng::new(idx);

@@ -104,7 +104,7 @@ impl Hosts {
 fn transfer_done(clock_us: u64) -> [Message; 1] {
     let (base, tail, stamp) =
         (Position::default(), Default::default(), Stamp { clock_us, version: 0 });
-    [Message { slot: Slot::MIN, body: Body::TransferDone { sid: 1, number: 1, base, tail, stamp } }]
+    [Message::new(Slot::MIN, Body::TransferDone { sid: 1, number: 1, base, tail, stamp })]
 }
 
 #[test]

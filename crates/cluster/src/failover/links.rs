@@ -201,6 +201,7 @@ impl Link {
             (self.awaited_at, self.waiting_since) = (now, Some(now));
         }
         Message {
+            sync_point: 0,
             slot: Slot::MIN,
             body: Body::Probe { sent_at: now.0, padding: vec![0; padding_len].into() },
         }

@@ -40,7 +40,8 @@ impl SnapshotWait {
         let has_time = |node| self.since.get(&node).is_some_and(|it| now.since(*it) < self.delay);
         let is_awaited = |it: &Member| has_time(it.node) || map.is_awaited_for_good(*it);
         let must_wait = |config: &SlotConfig| {
-            map.next_snapshot_of(config).is_some() || config.isr.iter().any(is_awaited)
+            map.is_lost(config) && config.isr.iter().any(|it| map.has_returned(*it))
+                || config.isr.iter().any(is_awaited)
         };
         commands.retain_mut(|command| {
             let Command::Reset { batch, .. } = command else { return true };

@@ -27,6 +27,7 @@ use super::libraries::LibraryChange;
 use super::namespaces::Patch;
 use super::sentinel::SentinelPorts;
 use super::stops::StopScope;
+use super::write_logs::LogChange;
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::layout::{CrossSlotRule, LayoutChange};
@@ -226,6 +227,8 @@ pub enum Command {
     /// Records that an [import](super::imports) has ended in a namespace that was restored from a
     /// backup, if version 6 is enabled.
     NoteEndedImport { namespace: NamespaceId, phase: Phase },
+    /// Changes the state of the [write logs](super::write_logs), if version 6 is enabled.
+    WriteLog { by: Member, change: LogChange },
 }
 
 encoded_enum!(Command, "command" {
@@ -274,6 +277,7 @@ encoded_enum!(Command, "command" {
     43 => EnableVersion6,
     44 => SetFlags { by, flags },
     45 => NoteEndedImport { namespace, phase },
+    46 => WriteLog { by, change },
 });
 
 impl Command {
@@ -282,7 +286,10 @@ impl Command {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the first release has all other commands")]
     pub fn feature_version(&self) -> u16 {
         match self {
-            Self::EnableVersion6 | Self::SetFlags { .. } | Self::NoteEndedImport { .. } => 6,
+            Self::EnableVersion6
+            | Self::SetFlags { .. }
+            | Self::NoteEndedImport { .. }
+            | Self::WriteLog { .. } => 6,
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
             | Self::Flush { .. }
@@ -335,6 +342,7 @@ impl Command {
             | Self::SetSentinelPorts { by, .. }
             | Self::Flush { by, .. }
             | Self::SetFlags { by, .. }
+            | Self::WriteLog { by, .. }
             | Self::Leased { by, .. } => Some(*by),
             Self::Layout { change, .. } => change.by(),
             Self::Colocate { change, .. } => change.by(),
@@ -387,6 +395,7 @@ impl Map {
         self.settle_claims();
         self.settle_retentions();
         self.settle_marks();
+        self.settle_write_logs();
         self.settle_restore();
         self.settle_round();
     }
@@ -418,6 +427,7 @@ impl Map {
                 {
                     self.change_node(member.node, |node| node.is_alive = false);
                     self.resume_waits(member.node);
+                    self.forget_unconfirmed_points();
                 }
             }
             Command::RemoveReplica { batch, by, victim, is_planned } => {
@@ -595,6 +605,7 @@ impl Map {
             Command::NoteEndedImport { namespace, phase } => {
                 self.note_ended_import(*namespace, *phase);
             }
+            Command::WriteLog { by, change } => self.change_write_logs(*by, *change),
             Command::SetSentinelPorts { by, ports } => self.set_sentinel_ports(*by, *ports),
             Command::ReleaseRetained { node, slots } => self.release(*node, slots),
             Command::AdoptRetained { by } => self.adopt_retention(*by),
@@ -676,6 +687,7 @@ impl Map {
         self.apply_assignment(id, &mut record);
         Arc::make_mut(&mut self.nodes).insert(id, record);
         self.resume_waits(id);
+        self.forget_unconfirmed_points();
     }
 
     /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes

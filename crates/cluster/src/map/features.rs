@@ -6,7 +6,7 @@
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
 //! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
-//! | 6 | The [flags of each node](super::config), namespaces that follow the policy, ended imports, a check of removals, and the formats behind [`Map::has_version_6`] |
+//! | 6 | The [flags of each node](super::config), namespaces that follow the policy, ended imports, a check of removals, [write logs](super::write_logs), and the formats behind [`Map::has_version_6`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -39,6 +39,7 @@ use super::node::{NodeRecord, Registration};
 use super::retention::Retention;
 use super::sentinel::SentinelPorts;
 use super::stops::Stops;
+use super::write_logs::WriteLogs;
 use super::{FIRST_MEMBER, Map};
 use crate::codec::encoded_struct;
 
@@ -88,8 +89,9 @@ pub(super) struct Version6 {
     pub(super) flags: BTreeMap<Flags, Vec<NodeId>>,
     /// The last phase of the last import into each namespace, once it has ended.
     pub(super) ended_imports: BTreeMap<NamespaceId, Phase>,
+    pub(super) write_logs: WriteLogs,
 }
-encoded_struct!(Version6 { flags, ended_imports });
+encoded_struct!(Version6 { flags, ended_imports, write_logs });
 
 impl Registration {
     /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.

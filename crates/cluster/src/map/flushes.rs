@@ -1,7 +1,5 @@
-//! The flushes that an automatic restore must not undo, and which backup directories have them.
-//!
-//! A flush is recorded after it has taken effect. A node that sees the record can therefore save
-//! the namespace as it is now, in place of the entries in its backups.
+//! The record that nodes of 0.4.0 keep of their flushes, and of the backup directories that have
+//! them. A later node only applies their commands, so that all have the same map.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -10,7 +8,6 @@ use ringhold_types::id::{Member, NamespaceId, NodeId};
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 
 use super::Map;
-use super::command::database;
 use super::history::ChangeId;
 use crate::codec::{encoded_enum, encoded_struct};
 
@@ -45,32 +42,18 @@ encoded_struct!(Links { bits, until });
 
 impl Links {
     /// Returns the links for a move under `map`. The next backup may have begun already.
-    #[must_use]
-    pub fn new(ids: impl IntoIterator<Item = NamespaceId>, map: &Map) -> Self {
+    fn new(ids: impl IntoIterator<Item = NamespaceId>, map: &Map) -> Self {
         let bits = ids.into_iter().fold(0, |bits, id| bits | bit_of(id));
         Self { bits, until: map.backups().begun_count.saturating_add(2) }
     }
 
-    #[must_use]
-    pub fn contains(self, id: NamespaceId) -> bool {
-        self.bits & bit_of(id) != 0
-    }
-
-    /// Like [`Self::contains`], also for a namespace that has been deleted.
-    #[must_use]
-    pub fn contains_name(self, name: &str) -> bool {
-        self.contains(database(name).unwrap_or(NamespaceId(DATABASES)))
-    }
-
     /// Returns these links, or none if they have ended under `map`.
-    #[must_use]
-    pub fn in_effect(self, map: &Map) -> Self {
+    fn in_effect(self, map: &Map) -> Self {
         if self.until > map.backups().saved_number { self } else { Self::default() }
     }
 
     /// Returns the links that cover what is in effect of both.
-    #[must_use]
-    pub fn union(self, other: Self, map: &Map) -> Self {
+    fn union(self, other: Self, map: &Map) -> Self {
         let [one, other] = [self, other].map(|it| it.in_effect(map));
         Self { bits: one.bits | other.bits, until: one.until.max(other.until) }
     }
@@ -106,8 +89,7 @@ encoded_enum!(FlushChange, "flush change" {
 
 impl Flushes {
     /// Returns the number of the last request of `member` that is recorded, or 0.
-    #[must_use]
-    pub fn last_request(&self, member: Member) -> u64 {
+    fn last_request(&self, member: Member) -> u64 {
         self.requests.get(&member.node).filter(|it| it.by == member).map_or(0, |it| it.number)
     }
 
@@ -140,7 +122,7 @@ impl Map {
 
     /// Returns the members whose file a restore could choose: those with the newest backup, and the
     /// one that writes the next. They may be dead.
-    pub fn restore_sources(&self) -> impl Iterator<Item = Member> {
+    fn restore_sources(&self) -> impl Iterator<Item = Member> {
         let backups = self.backups();
         let restoring = backups.directories.iter().filter(|(_, it)| it.is_restoring);
         let newest_ms = restoring.clone().map(|(_, it)| it.newest_ms).max().filter(|it| *it > 0);

@@ -2,7 +2,8 @@
 //!
 //! A snapshot is the final state of a member. While a slot's in-sync set lists that member, the
 //! snapshot therefore has every acknowledged write of the slot. Restoring or resetting the slot
-//! removes the member from the set, so no snapshot is used after a newer write.
+//! removes the member from the set, so no snapshot is used after a newer write. The same holds for
+//! the [write log](super::write_logs) of a member that has crashed, apart from its last second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use ringhold_types::id::{Member, NodeId};
 use super::command::Batch;
 use super::node::NodeState;
 use super::slot_set::SlotSet;
+use super::write_logs::{LogRecord, LogStatus};
 use super::{Map, SlotConfig};
 use crate::codec::encoded_enum;
 
@@ -67,18 +69,40 @@ impl Map {
         !config.isr.iter().any(|member| self.is_alive(*member))
     }
 
-    /// Returns the member whose snapshot of a lost slot is tried next, among those whose node has
-    /// restarted. The primary goes first, which keeps the slots balanced.
+    /// Returns whether the node of `member` saves snapshots, and is alive.
+    #[must_use]
+    pub fn has_returned(&self, member: Member) -> bool {
+        self.saves_snapshots(member.node)
+            && self.node(member.node).is_some_and(|record| record.is_alive)
+    }
+
+    /// Returns the member whose files of a lost slot are tried next, among those whose node has
+    /// restarted. Snapshots go before write logs, and then the primary goes first, which keeps the
+    /// slots balanced. A log also waits for an absent node whose files are known to be better.
     #[must_use]
     pub fn next_snapshot_of(&self, config: &SlotConfig) -> Option<Member> {
-        let has_returned = |member: &Member| {
-            self.saves_snapshots(member.node)
-                && self.node(member.node).is_some_and(|record| record.is_alive)
+        if !self.is_lost(config) {
+            return None;
+        }
+        let rank_of = |member: &Member| {
+            self.write_log(*member).filter(|record| record.is_deferred).map(LogRecord::rank)
         };
-        let returned = config.isr.iter().copied().filter(has_returned);
-        returned
-            .min_by_key(|member| config.primary != Some(*member))
-            .filter(|_| self.is_lost(config))
+        let returned = config.isr.iter().copied().filter(|member| self.has_returned(*member));
+        // A node cannot restore the slot while its new log takes no writes.
+        let is_stalled = |member: &Member| {
+            let successor = self.node(member.node).map(|record| record.member(member.node));
+            let record = successor.and_then(|successor| self.write_log(successor));
+            record.is_some_and(|record| record.status != LogStatus::Current)
+        };
+        let rank = |it: &Member| (rank_of(it), is_stalled(it), config.primary != Some(*it));
+        let next = returned.min_by_key(rank)?;
+        let Some(rank) = rank_of(&next) else { return Some(next) };
+        let is_better = |member: &Member| {
+            self.may_return(member.node)
+                && (self.is_stopped(member.node)
+                    || self.write_log(*member).is_some_and(|record| record.rank() < rank))
+        };
+        (!config.isr.iter().any(is_better)).then_some(next)
     }
 
     /// Returns the nodes whose turn it is to load a snapshot. A node may be listed more than once.

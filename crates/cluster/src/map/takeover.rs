@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringhold_types::id::{Epoch, MapIdx, Member, NodeId};
 
-use super::{Map, SlotConfig};
+use super::Map;
 
 /// Base-2 logarithm of the maximum number of entries in one log. Reaching it would take a thousand
 /// years.
@@ -12,15 +12,6 @@ const LOG_LEN_LOG2_MAX: u32 = 40;
 /// Number of epochs that each slot skips when a new log replaces the old one. It exceeds the number
 /// that the old log can have started without the new log's knowledge.
 const EPOCHS_SKIPPED: u64 = 1 << 10;
-
-/// What an automatic takeover does with the replicas of the survivors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replicas {
-    /// Keep them, except those that a migration may have removed.
-    Kept,
-    /// Reset every slot, because the lost members may have accepted writes without the survivors.
-    Discarded,
-}
 
 /// Returns whether a takeover lies between the two indices, of which `idx` is the earlier.
 pub(crate) fn is_of_earlier_log(idx: MapIdx, than: MapIdx) -> bool {
@@ -56,19 +47,15 @@ impl Map {
     }
 
     /// Like [`Map::for_replacement_log`], but also declares the members in `gone` dead and resets
-    /// the slots whose surviving replicas may be stale.
+    /// every slot, because they may have accepted writes without the survivors.
     #[must_use]
-    pub fn for_automatic_takeover(&self, by: NodeId, gone: &[Member], replicas: Replicas) -> Self {
+    pub fn for_empty_restart(&self, by: NodeId, gone: &[Member]) -> Self {
         let mut map = self.for_replacement_log(by);
         for (id, record) in Arc::make_mut(&mut map.nodes) {
             record.is_alive &= !gone.contains(&record.member(*id));
         }
         let survives = |member: &Member| self.is_alive(*member) && !gone.contains(member);
-        let stale = self.slots_where(|config| match replicas {
-            Replicas::Kept if !config.isr.iter().any(survives) => true,
-            Replicas::Kept => !config.isr.iter().all(survives) && self.is_shedding(config),
-            Replicas::Discarded => true,
-        });
+        let stale = self.slots().collect();
         let cluster_incarnation = map.cluster_incarnation;
         map.change_slots(&stale, map.idx, |config, _| {
             // The lost log may have reset the slot too. A node that still holds that data must not
@@ -84,11 +71,5 @@ impl Map {
         });
         map.note_resets(&stale);
         map
-    }
-
-    /// Returns whether a migration is about to remove one of a slot's replicas.
-    fn is_shedding(&self, config: &SlotConfig) -> bool {
-        let is_leaving = |it: &Member| self.node(it.node).is_some_and(|node| !node.is_data_node());
-        config.isr.len() > usize::from(self.settings.replicas) || config.isr.iter().any(is_leaving)
     }
 }

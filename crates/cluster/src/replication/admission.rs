@@ -161,7 +161,7 @@ impl Replicas {
             follower.commit_sent = commit;
             let (sid, operations) = (follower.sid, Operations::new());
             let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
-            out.messages.push((follower.member, Message { slot, body }));
+            out.messages.push((follower.member, Message::new(slot, body)));
         }
     }
 

@@ -80,7 +80,7 @@ impl Replicas {
 
     fn send_stale(&self, slot: Slot, to: Member, out: &mut Outbox) {
         let body = Body::Stale { promised: self.replica(slot).promised };
-        out.messages.push((to, Message { slot, body }));
+        out.messages.push((to, Message::new(slot, body)));
     }
 
     /// Handles `Sync`, with which a primary opens a session.
@@ -128,7 +128,7 @@ impl Replicas {
         replica.auth_ver = replica.auth_ver.max(session.ver);
         let body =
             Body::SyncAck { epoch: session.epoch, sid: session.sid, last: replica.log.last() };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Handles `Fetch`, with which a new primary requests operations that it lacks.
@@ -156,7 +156,7 @@ impl Replicas {
         }
         let operations = replica.log.after(first.previous(), FETCHED_LEN_MAX);
         let body = Body::Fetched { epoch, sid, from: first, operations };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Handles `Replicate`: applies the primary's operations and acknowledges them.
@@ -188,7 +188,7 @@ impl Replicas {
         }
         if prev.seq > last {
             let body = Body::Gap { epoch, sid, last };
-            return out.messages.push((from, Message { slot, body }));
+            return out.messages.push((from, Message::new(slot, body)));
         }
         if prev.seq >= replica.log.base().seq && replica.log.at(prev.seq) != Some(prev) {
             return self.invalidate(slot, "A1", store, out);
@@ -215,7 +215,7 @@ impl Replicas {
         } else {
             Body::Ack { epoch, sid, seq: last }
         };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Applies the operations that this replica lacks. Returns false if the replica became
@@ -331,7 +331,7 @@ impl Replicas {
             // Abandon the transfer when memory runs out. The primary restarts it later.
             mark("memory.transfer-refused");
             let body = Body::GaveUp { sid };
-            out.messages.push((from, Message { slot, body }));
+            out.messages.push((from, Message::new(slot, body)));
             self.become_idle(slot, store);
         }
     }
@@ -358,7 +358,7 @@ impl Replicas {
         replica.role = Role::Backup;
         let (epoch, seq) = (replica.promised, replica.log.last().seq);
         let body = Body::Ack { epoch, sid, seq };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Returns whether this is the next part of the current transfer. A gap in the part numbers

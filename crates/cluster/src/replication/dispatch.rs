@@ -74,7 +74,7 @@ impl Replicas {
             }
             &Body::Probe { sent_at, ref padding } => {
                 let body = Body::ProbeAck { sent_at, padding: Arc::clone(padding) };
-                out.messages.push((from, Message { slot, body }));
+                out.messages.push((from, Message::new(slot, body)));
             }
             &Body::ProbeAck { sent_at, .. } => self.view.leases.note_probe(from, Instant(sent_at)),
             &Body::GaveUp { sid } => self.on_gave_up(now, slot, from, sid),

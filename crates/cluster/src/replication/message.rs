@@ -128,6 +128,17 @@ pub struct Message {
     pub slot: Slot,
     /// The message type and its fields.
     pub body: Body,
+    /// The sender's [sync point](crate::map::write_logs), or 0 if its cluster logs nothing.
+    pub sync_point: u64,
+}
+
+impl Message {
+    /// Creates a message. The owner of the shard adds the sync point.
+    #[inline]
+    #[must_use]
+    pub const fn new(slot: Slot, body: Body) -> Self {
+        Self { slot, body, sync_point: 0 }
+    }
 }
 
 /// The first byte of an encoded message. The two messages that every write causes use fixed-width
@@ -140,11 +151,17 @@ mod form {
     pub(crate) const NEXT: u8 = 1;
     /// A [`Body::Ack`](super::Body::Ack).
     pub(crate) const ACK: u8 = 2;
+    /// A sync point, followed by one of the other forms. Needs feature version 6.
+    pub(crate) const POINT: u8 = 3;
 }
 
 impl Encode for Message {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
+        if self.sync_point > 0 {
+            out.push(form::POINT);
+            self.sync_point.encode(out);
+        }
         if let &Body::Replicate { epoch, sid, prev, ref operations, commit, stamp } = &self.body
             && let [operation] = &operations[..]
             && (operation.epoch, prev.epoch) == (epoch, epoch)
@@ -166,8 +183,16 @@ impl Encode for Message {
 impl Decode for Message {
     #[inline(always)] // Avoids a stall from copying the result.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match u8::decode(reader)? {
-            form::ANY => Ok(Self { slot: Slot::decode(reader)?, body: Body::decode(reader)? }),
+        let mut form = u8::decode(reader)?;
+        let mut sync_point = 0;
+        if form == form::POINT {
+            sync_point = u64::decode(reader)?;
+            form = u8::decode(reader)?;
+        }
+        match form {
+            form::ANY => {
+                Ok(Self { slot: Slot::decode(reader)?, body: Body::decode(reader)?, sync_point })
+            }
             form::NEXT => {
                 let (slot, [epoch, sid, seq, commit, clock_us, version]) = decode_fixed(reader)?;
                 let epoch = Epoch(epoch);
@@ -176,11 +201,12 @@ impl Decode for Message {
                     (Position { epoch, seq: Seq(seq) }, Stamp { clock_us, version });
                 let commit = Seq(commit);
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
-                Ok(Self { slot, body })
+                Ok(Self { slot, body, sync_point })
             }
             form::ACK => {
                 let (slot, [epoch, sid, seq]) = decode_fixed(reader)?;
-                Ok(Self { slot, body: Body::Ack { epoch: Epoch(epoch), sid, seq: Seq(seq) } })
+                let body = Body::Ack { epoch: Epoch(epoch), sid, seq: Seq(seq) };
+                Ok(Self { slot, body, sync_point })
             }
             tag => Err(Malformed::Unknown { field: "message form", tag }),
         }
@@ -496,7 +522,9 @@ mod tests {
         ];
         for (body, form) in bodies {
             let message =
-                Message { slot: Slot::new(16_383).expect("16383 is the last valid slot"), body };
+                Message::new(Slot::new(16_383).expect("16383 is the last valid slot"), body);
+            let marked = Message { sync_point: 1 << 20, ..message.clone() };
+            assert_eq!(Message::from_bytes(&marked.to_bytes()), Ok(marked));
             let bytes = message.to_bytes();
             assert_eq!((Message::from_bytes(&bytes), bytes[0]), (Ok(message), form));
             for len in 0..bytes.len() {
@@ -505,7 +533,7 @@ mod tests {
         }
         let outside = [&[form::ACK, 0, 0x40][..], &[0; 24]].concat();
         assert_eq!(Message::from_bytes(&outside), Err(Malformed::OutOfRange { field: "slot" }));
-        let unknown = Malformed::Unknown { field: "message form", tag: 3 };
-        assert_eq!(Message::from_bytes(&[3]), Err(unknown));
+        let unknown = Malformed::Unknown { field: "message form", tag: 4 };
+        assert_eq!(Message::from_bytes(&[4]), Err(unknown));
     }
 }

@@ -268,7 +268,7 @@ impl Replicas {
         let replica = self.replica(slot);
         let (epoch, generation) = (replica.promised, replica.generation);
         let body = Body::Sync { epoch, generation, sid, ver: self.view.map.slot(slot).ver };
-        out.messages.push((member, Message { slot, body }));
+        out.messages.push((member, Message::new(slot, body)));
     }
 
     /// Returns whether this primary has a backup or a transfer target for `slot`, or another node
@@ -399,7 +399,7 @@ impl Replicas {
                 }
                 let (sid, stamp) = (follower.sid, replica.log.stamp());
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
-                out.messages.push((follower.member, Message { slot, body }));
+                out.messages.push((follower.member, Message::new(slot, body)));
             }
         }
     }
@@ -465,7 +465,7 @@ impl Replicas {
                 return self.invalidate(slot, "A3", store, out);
             }
             let body = Body::Fetch { epoch, sid, from: mine.seq.next() };
-            return out.messages.push((from, Message { slot, body }));
+            return out.messages.push((from, Message::new(slot, body)));
         }
         let matched = last.seq.min(mine.seq);
         follower.next = matched.next();
@@ -727,7 +727,7 @@ impl Replicas {
                 let (sid, stamp) = (follower.sid, store.stamp(slot));
                 let (prev, operations) = (last, Operations::new());
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
-                out.messages.push((follower.member, Message { slot, body }));
+                out.messages.push((follower.member, Message::new(slot, body)));
             }
         }
         if let Some((member, taken)) = late {

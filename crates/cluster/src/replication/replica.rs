@@ -232,7 +232,7 @@ impl Transfer {
     pub(super) fn part(&mut self, slot: Slot, effect: EffectBytes) -> (Member, Message) {
         self.parts += 1;
         let body = Body::TransferPart { sid: self.sid, number: self.parts, effect };
-        (self.member, Message { slot, body })
+        (self.member, Message::new(slot, body))
     }
 }
 

@@ -71,7 +71,7 @@ impl Replicas {
         let transfer = &mut primary.transfers[idx];
         transfer.requested_at = Some(now.after(transfer.transmit_time()));
         let body = Body::DigestRequest { sid: transfer.sid };
-        out.messages.push((transfer.member, Message { slot, body }));
+        out.messages.push((transfer.member, Message::new(slot, body)));
         if !self.comparing.contains(&slot) {
             self.comparing.push(slot);
         }
@@ -99,7 +99,7 @@ impl Replicas {
         (transfer.compared, transfer.requested_at) = (end, None);
         transfer.parts += 1;
         let body = Body::Compared { sid, number: transfer.parts, end, outdated };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Handles `ResyncStart`. `state` is the primary's.
@@ -146,7 +146,7 @@ impl Replicas {
             } else {
                 Body::GaveUp { sid }
             };
-        out.messages.push((from, Message { slot, body }));
+        out.messages.push((from, Message::new(slot, body)));
     }
 
     /// Handles `Compared`.

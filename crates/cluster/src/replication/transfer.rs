@@ -225,7 +225,7 @@ impl Replicas {
         } else {
             Body::TransferStart { epoch, generation, sid, ver, transfer_id }
         };
-        out.messages.push((member, Message { slot, body }));
+        out.messages.push((member, Message::new(slot, body)));
     }
 
     /// Sends entries of one transfer while the byte budget lasts.
@@ -314,7 +314,7 @@ impl Replicas {
         });
         let stamp = store.stamp(slot);
         let body = Body::TransferDone { sid, number: parts + 1, base, tail, stamp };
-        out.messages.push((member, Message { slot, body }));
+        out.messages.push((member, Message::new(slot, body)));
         self.scheduler.await_reply(self.index(slot));
     }
 

@@ -146,8 +146,6 @@ rules! {
     TermOnDeath,
     /// Commands from a dead member are ignored.
     SenderAlive,
-    /// An automatic takeover keeps replicas only if their holders saw the lost members exit.
-    ExitsWitnessed,
     /// A metadata log entry commits only once a quorum has it.
     CommitQuorum,
     /// A leader commits entries of earlier terms only together with an entry of its own term.
@@ -182,6 +180,14 @@ rules! {
     SnapshotVerified,
     /// The reset of a lost slot waits for the nodes that may have a snapshot of it.
     SnapshotWait,
+    /// A write log is synced before its node counts on it.
+    LogSync,
+    /// A lost slot returns from the most complete write log.
+    LogRank,
+    /// A replay ends before the transactions that another node's log may lack.
+    LogCut,
+    /// A command that relies on the replicas waits until their write logs have caught up.
+    LogBeforeMap,
     /// Memory is surveyed only after the snapshots are loaded, and also on nodes that look empty.
     SurveyAfterLoad,
     /// A node that stops claims its slots.

@@ -161,7 +161,7 @@ pub(crate) fn local_manifest(node: &NodeState, map: &Map, now: Now) -> Manifest 
             .filter(|it| it.1 > 0)
             .collect(),
         rules_at_loss: Manifest::encode_rules_at_loss(map),
-        flushes: map.flushes().by_name.iter().map(|(name, it)| (name.to_string(), *it)).collect(),
+        flushes: BTreeMap::new(),
         ended_imports: map.ended_imports().filter_map(ended_import).collect(),
         settings: Some(json!(settings_body(map))),
         libraries: Some(Manifest::encode_libraries(map.libraries())),

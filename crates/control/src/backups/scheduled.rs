@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::backups::{BackupChange, Directory, Job, JobKind, JobOutcome, Recovery};
 use ringhold_cluster::map::colocation::{Colocation, ColocationChange};
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::flushes::{FlushChange, FlushProgress};
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_node::auth::Event;
@@ -47,10 +49,8 @@ struct Runner {
     newest: Option<BackupFile>,
     /// The number of slot resets for which the files have been kept from retention.
     protected_resets: Option<u64>,
-    /// Whether the node has started with a snapshot, which the load deletes.
+    /// Whether the node has started with files of entries, which the load deletes.
     is_warm: bool,
-    /// The number of imports in the last map.
-    import_count: usize,
     proposed: Option<BackupChange>,
     schedule: Schedule,
 }
@@ -65,8 +65,7 @@ pub(crate) fn start(cluster: &LocalTransport) -> io::Result<Option<JoinHandle<()
         dir,
         newest: None,
         protected_resets: None,
-        is_warm: config.snapshot_dir.clone().is_some_and(|it| SnapshotDir(it).has_snapshot()),
-        import_count: 0,
+        is_warm: config.snapshot_dir.clone().is_some_and(|it| SnapshotDir(it).has_entries()),
         proposed: None,
         schedule: Schedule::new(admin.now().instant, config.rebuild_delay),
     };
@@ -77,7 +76,6 @@ impl Runner {
     fn run(mut self) {
         let _span = tracing::error_span!("node", name = %self.admin.shared.node.name).entered();
         self.newest = self.dir.newest();
-        self.set_saved_entries(self.newest.is_some());
         while !self.cluster.is_stopping() {
             let before = self.proposed;
             if let Some(view) = self.admin.shared.status.view().filter(|it| it.map.is_alive(it.me))
@@ -92,41 +90,33 @@ impl Runner {
         }
     }
 
-    fn set_saved_entries(&self, has_entries: bool) {
-        let shared = &self.admin.shared;
-        shared.node.process.unsaved.set_saved_entries(has_entries && shared.config.restores_backup);
-    }
-
     /// Passes on the changes that an automatic restore must not undo.
-    fn follow_changes(&mut self, map: &Map) {
+    fn follow_changes(&mut self, View { map, me, .. }: &View) {
         let (shared, now) = (&self.admin.shared, self.admin.now().instant);
-        let (node, config, is_alone) = (&shared.node, &shared.config, map.nodes().count() == 1);
-        if !is_alone {
-            self.set_saved_entries(true);
-        }
-        // After the load, only this process has the writes between the last backup and the stop.
-        if !node.loading.is_active()
+        let (node, config) = (&shared.node, &shared.config);
+        // Without a write log, a crash would bring back what was deleted before the restart.
+        let is_unlogged = !node.loading.is_active()
             && std::mem::take(&mut self.is_warm)
-            && is_alone
-            && !config.backup_interval.is_zero()
-        {
-            node.process.unsaved.note_load();
-        }
-        // After an import, its source may soon be gone.
-        let import_count = map.imports().by_id.len();
-        let has_imported = std::mem::replace(&mut self.import_count, import_count) > import_count;
-        if node.process.unsaved.take() || has_imported {
+            && node.write_log.summary().files_len == 0
+            && !config.backup_interval.is_zero();
+        if node.process.is_backup_due.swap(false, Relaxed) || is_unlogged {
             self.schedule.save_early(map.backups(), now);
         }
         if config.saves_writes {
             self.schedule.save_writes(map.backups(), now, || node.write_count());
+        }
+        // A node of 0.4.0 waits for this node's flush file, and asks for a backup if that fails.
+        let failed = map.flushes().count;
+        if !map.has_version_6() && map.flushes().progress_of(me.node).failed < failed {
+            let change = FlushChange::Advance { progress: FlushProgress { saved: 0, failed } };
+            shared.shards.outbox.send_command(Command::Flush { by: *me, change });
         }
     }
 
     fn directory(&self, map: &Map) -> Directory {
         let (config, newest) = (&self.admin.shared.config, self.newest.as_ref());
         let node_count = newest.map_or(0, |it| it.manifest.nodes);
-        let founder_count = config.bootstrap_expect.unwrap_or(1);
+        let founder_count = config.founder_count().unwrap_or(1);
         let witness_count = map.nodes().filter(|(_, it)| it.announced.is_witness).count();
         Directory {
             interval_ms: config.backup_interval.as_millis().try_into().unwrap_or(u64::MAX),
@@ -139,12 +129,12 @@ impl Runner {
 
     fn step(&mut self, view: &View) {
         let (shared, directory) = (Arc::clone(&self.admin.shared), self.directory(&view.map));
-        // A flush finds the directories that must save it in the map.
+        // The others find the newest file among the directories in the map.
         let is_unknown = !view.map.backups().directories.contains_key(&view.me);
         let may_restore = directory.is_restoring && (self.schedule.may_restore(view) || is_unknown);
         shared.node.loading.set_may_restore(may_restore);
         if directory.is_restoring {
-            self.follow_changes(&view.map);
+            self.follow_changes(view);
         }
         self.protect_after_loss(&view.map);
         self.schedule.skip(silent_peers(view, self.admin.now().instant, SILENCE_TIME));
@@ -217,9 +207,7 @@ impl Runner {
             is_early: self.schedule.is_early(),
             used_bytes: self.admin.shared.raw_bytes(),
         };
-        self.set_saved_entries(true);
         self.dir.write(&self.cluster, plan, check_job)?;
-        self.admin.shared.node.process.unsaved.set_preloaded(false);
         if self.admin.shared.config.restores_backup {
             self.admin.shared.after_save.run();
         }

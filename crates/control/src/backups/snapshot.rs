@@ -6,7 +6,7 @@
 use crate::admin::manifest::local_manifest;
 use crate::admin::namespaces::settings_body;
 use crate::persistence::backup::Manifest;
-use crate::persistence::{BUFFER_LEN, BackupDir, Progress, SavedNamespace, SnapshotDir};
+use crate::persistence::{BUFFER_LEN, BackupDir, LogFiles, Progress, SavedNamespace, SnapshotDir};
 use ringhold_cluster::map::backups::Recovery;
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
@@ -103,7 +103,10 @@ pub fn save(shared: &Shared, dir: &SnapshotDir, on_failure: OnFailure) -> io::Re
         it.map.holds_no_slots(it.me)
             && it.map.node(it.me.node).is_some_and(|it| it.state == NodeState::Leaving)
     };
-    let Some(view) = shared.status.view().filter(|view| !is_removed(view)) else { return Ok(()) };
+    let Some(view) = shared.status.view() else { return Ok(()) };
+    if is_removed(&view) {
+        return LogFiles::new(dir, &view.map, view.me).remove();
+    }
     let (node, mut pause) = (&shared.node, shared.shards.pause());
     let state = FinalState::capture(&shared.shards, node, &view);
     pause.route_by(View::of_non_member());
@@ -120,7 +123,7 @@ pub fn save(shared: &Shared, dir: &SnapshotDir, on_failure: OnFailure) -> io::Re
     let manifest = manifest.map(|it| it.to_json());
     let (path, count) = (dir.path_of(&view.map, view.me), state.entry_count());
     tracing::info!("saving the snapshot: ending the process now would discard it");
-    let mut progress = Progress::start("saving", count);
+    let mut progress = Progress::start("saving the snapshot", count);
     let mut attempt = || {
         let written = dir.space(&shared.config).write_file(&path, 0, identity, |out| {
             let out = BufWriter::with_capacity(BUFFER_LEN, out);
@@ -137,6 +140,11 @@ pub fn save(shared: &Shared, dir: &SnapshotDir, on_failure: OnFailure) -> io::Re
             io::Error::new(error.kind(), text)
         })?,
     };
+    if damaged_count == 0
+        && let Err(error) = LogFiles::new(dir, &view.map, view.me).remove()
+    {
+        tracing::warn!("cannot remove the write log, which the snapshot replaces: {error}");
+    }
     if let Some(backups) = backups {
         backups.link(&path, node.clock.wall(now).unix().0);
     }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ringhold_cluster::map::Map;
 use ringhold_cluster::map::backups::{Backups, JobKind, Recovery};
 use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::{FIRST_MEMBER, Map};
 use ringhold_node::state::NodeState;
 use ringhold_shard::access::Access;
+use ringhold_shard::write_log::Brake;
 use ringhold_store::entry::Eviction;
 use ringhold_types::time::Now;
 use serde::{Deserialize, Serialize};
@@ -35,6 +37,9 @@ const ELECTIONS_MIN: usize = 6;
 pub(crate) struct Condition {
     pub(super) disk: Option<DiskProblem>,
     pub(super) lacks_data_dir: bool,
+    /// The peer address of a node in another cluster, if the two have found each other.
+    pub(super) other_clusters: Vec<String>,
+    pub(super) awaits_voters: bool,
     /// Only the leader knows these, the full nodes and the stuck voters.
     pub(super) undeclared: Vec<String>,
     pub(super) full_nodes: Vec<String>,
@@ -72,10 +77,14 @@ pub(crate) struct Condition {
 /// The state of the entries that may not be evicted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Storage {
     pub(super) is_full: bool,
     /// Whether the node has such entries and `--data-dir`, but saves no snapshot.
     pub(super) is_unsaved: bool,
+    /// Whether the disk of the write log is slow or fails, and whether writes fail for that reason.
+    pub(super) is_log_stalled: bool,
+    pub(super) is_log_failing: bool,
     /// The namespaces that may have such entries.
     pub(crate) protected: Vec<String>,
     /// Those of them whose quota is nearly used up.
@@ -123,6 +132,8 @@ impl Storage {
         Self {
             is_full: is_full(node.budget.committed(), node.budget.limit()),
             is_unsaved: has_protected && config.data_dir.is_some() && config.snapshot_dir.is_none(),
+            is_log_stalled: node.write_log.summary().is_stalled,
+            is_log_failing: node.write_log.state.brake() == Brake::Refuse,
             at_quota: at_quota.map(|it| it.0.name.clone()).collect(),
             protected: usages.into_iter().map(|it| it.0.name).collect(),
         }
@@ -141,6 +152,11 @@ impl Condition {
         let connections_max = node.tunables.connections_max.load(Relaxed);
         Self {
             disk: voters.disk,
+            other_clusters: voters.other_cluster.iter().map(ToString::to_string).collect(),
+            awaits_voters: shared
+                .status
+                .view()
+                .is_some_and(|view| voters.awaits_voters(&view) || awaits_founders(shared, &view)),
             lacks_data_dir: shared.config.data_dir.is_none(),
             full_nodes: voters.full,
             stuck_voters: voters.stuck,
@@ -175,6 +191,12 @@ impl Condition {
     pub(crate) fn own(node: &NodeState) -> Option<Self> {
         serde_json::from_slice(&node.telemetry.reporter.get()?.report(b"condition", 0)?).ok()
     }
+}
+
+/// Returns whether this process has created a cluster that some expected nodes have not joined yet.
+fn awaits_founders(shared: &Shared, view: &View) -> bool {
+    let expected = shared.config.founder_count().unwrap_or(1);
+    view.me == FIRST_MEMBER && view.map.nodes().count() < expected
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -7,7 +7,7 @@ use ringhold_node::commands::settings::shared_values;
 use ringhold_server::shared::Shared;
 
 /// With these, the fate of a key or a request would depend on the node that it happens to reach.
-const MUST_AGREE: [&str; 10] = [
+const MUST_AGREE: [&str; 11] = [
     "disable-command",
     "login-required",
     "max-value",
@@ -18,6 +18,7 @@ const MUST_AGREE: [&str; 10] = [
     "restore-backup",
     "script-timeout",
     "snapshots",
+    "write-log",
 ];
 
 /// The settings of one node, by name.
@@ -36,6 +37,7 @@ pub(super) fn settings_of(Shared { node, config, .. }: &Shared) -> NodeSettings 
         ("replica-reads", config.has_replica_reads.to_string()),
         ("restore-backup", config.restores_backup.to_string()),
         ("snapshots", config.snapshot_dir.is_some().to_string()),
+        ("write-log", config.write_log.name().to_owned()),
     ];
     shared_values(node)
         .into_iter()

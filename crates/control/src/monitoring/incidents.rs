@@ -103,7 +103,7 @@ impl Totals {
             (Event::LostWrite, node.stats.sum(Counter::TransactionWritesLost)),
             (Event::ResetSlot, status.change_counts().resets),
             (Event::ProtocolFault, status.invalidated_replicas() + status.violations()),
-            (Event::Rejoin, status.rejoin_counts().rejoins),
+            (Event::Rejoin, status.rejoin_count()),
             (Event::Election, status.voter_status().term.unwrap_or(0)),
         ];
         Self {

@@ -120,8 +120,7 @@ pub struct Manifest {
     /// Says in which slots such keys were when slots were last lost. It is opaque.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rules_at_loss: Option<String>,
-    /// The number of the last saved flush of each namespace. In a flush file, these are the
-    /// namespaces that it replaces.
+    /// The namespaces that a flush file of 0.4.0 replaces, with numbers that no longer matter.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub flushes: BTreeMap<String, u64>,
     /// The namespaces in which an import has ended, and whether it was completed.

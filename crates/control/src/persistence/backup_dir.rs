@@ -184,9 +184,7 @@ impl BackupDir {
     /// Returns the time for the name of a new file. The names ascend in the order in which the
     /// files begin, even if the clock has been set back.
     fn next_time_ms(&self, now_ms: u64) -> u64 {
-        // One listing could miss a file that is renamed meanwhile.
-        let listings = [self.files(|rest| rest.ends_with(PARTIAL)), self.files(|_| true)];
-        listings.iter().flatten().map(|(time_ms, _)| time_ms + 1).fold(now_ms, u64::max)
+        self.files(|_| true).iter().map(|(time_ms, _)| time_ms + 1).fold(now_ms, u64::max)
     }
 
     /// Returns the files whose name has a matching rest after the time, oldest first.

@@ -1,4 +1,4 @@
-//! The names of a node's snapshots, and their removal.
+//! The names of a node's snapshots and write logs, and their removal.
 //!
 //! A snapshot is called `CLUSTER-NODE-INCARNATION.snapshot`. A node that stops during a load has
 //! two. Only the map decides whether one is valid, so a file that is left behind does no harm.
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_node::snapshot::file::{FileReader, Origin};
+use ringhold_node::write_log::outline::Outline;
 use ringhold_types::id::Member;
 use ringhold_types::size::ByteSize;
 use tracing::warn;
@@ -22,20 +23,33 @@ use crate::persistence::atomic_file::{AtomicFile, PARTIAL};
 use ringhold_server::settings::Settings;
 
 const SNAPSHOT: &str = "snapshot";
+pub(super) const COMPLETE_LOG: &str = "writes";
+pub(super) const NEXT_LOG: &str = "writes-next";
+/// The end of the name with which an operator accepts that a log lacks writes.
+pub(super) const ACCEPTANCE: &str = "accept-loss";
 
 /// The directory for a node's snapshots.
 #[derive(Clone, Debug)]
 pub struct SnapshotDir(pub PathBuf);
 
 impl SnapshotDir {
-    /// Returns whether the directory has a snapshot.
-    pub fn has_snapshot(&self) -> bool {
-        !self.snapshots().is_empty()
+    /// Returns whether the directory has a snapshot or a write log.
+    pub fn has_entries(&self) -> bool {
+        self.has_snapshot() || !self.files(COMPLETE_LOG).is_empty()
     }
 
-    /// Returns the paths of the snapshots.
-    pub fn snapshots(&self) -> Vec<PathBuf> {
-        self.files(SNAPSHOT)
+    /// Returns whether the directory has a snapshot.
+    pub fn has_snapshot(&self) -> bool {
+        !self.files(SNAPSHOT).is_empty()
+    }
+
+    /// Returns the paths of the snapshots and of the write logs that can be loaded.
+    pub fn saved_files(&self) -> Vec<PathBuf> {
+        let mut logs = self.files(COMPLETE_LOG);
+        if !logs.is_empty() {
+            logs.extend(self.files(NEXT_LOG));
+        }
+        [self.files(SNAPSHOT), logs].concat()
     }
 
     /// Returns the space for a snapshot, which includes that of all backups but the newest.
@@ -75,9 +89,53 @@ impl SnapshotDir {
             .collect()
     }
 
-    /// Deletes the snapshots of this node's earlier processes. One that has entries which the
-    /// cluster has lost is set aside instead.
-    pub(super) fn remove_obsolete(
+    /// Deletes the files of this node's earlier processes. One that has entries which the cluster
+    /// has lost is set aside instead.
+    pub(super) fn remove_obsolete(&self, view: &View, incomplete: &[PathBuf]) -> io::Result<()> {
+        self.remove_obsolete_snapshots(view, incomplete)?;
+        self.remove_obsolete_logs(view, incomplete)
+    }
+
+    fn remove_obsolete_logs(
+        &self,
+        View { map, me, .. }: &View,
+        incomplete: &[PathBuf],
+    ) -> io::Result<()> {
+        let prefix = prefix(map, *me);
+        let current = format!("{prefix}{}-", me.incarnation.0);
+        let is_superseded = |path: &Path| {
+            let outline = File::open(path).map(|it| Outline::read([BufReader::new(it)], u64::MAX));
+            !incomplete.iter().any(|it| it == path) && outline.is_ok_and(|it| it.is_current_in(map))
+        };
+        for path in fs::read_dir(&self.0)?.flatten().map(|entry| entry.path()) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let extension = path.extension().unwrap_or_default();
+            if extension == COMPLETE_LOG && !name.starts_with(&prefix) {
+                warn!(
+                    "ignoring {}, which is not a write log of this node in this cluster: delete it",
+                    path.display()
+                );
+            }
+            if !name.starts_with(&prefix) || name.starts_with(&current) {
+                continue;
+            }
+            if extension == COMPLETE_LOG && !is_superseded(&path)
+                || extension == NEXT_LOG && incomplete.contains(&path)
+            {
+                let aside = path.with_added_extension("unused");
+                fs::rename(&path, &aside)?;
+                warn!("a write log was not loaded in full, and is kept as {}", aside.display());
+            } else if extension == COMPLETE_LOG
+                || extension == NEXT_LOG
+                || name.ends_with(ACCEPTANCE)
+            {
+                fs::remove_file(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_obsolete_snapshots(
         &self,
         View { map, me, .. }: &View,
         incomplete: &[PathBuf],
@@ -113,7 +171,7 @@ impl SnapshotDir {
         Ok(())
     }
 
-    fn files(&self, extension: &str) -> Vec<PathBuf> {
+    pub(super) fn files(&self, extension: &str) -> Vec<PathBuf> {
         let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
         paths
             .filter(|path| path.extension().is_some_and(|it| it == extension) && path.is_file())
@@ -142,10 +200,15 @@ pub fn prepare_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-fn prefix(map: &Map, member: Member) -> String {
+pub(super) fn prefix(map: &Map, member: Member) -> String {
     format!("{:032x}-{}-", map.cluster.0, member.node.0)
 }
 
-pub(super) fn origin_of(path: &Path) -> Option<Origin> {
+/// Returns the id of the cluster that a snapshot or a write log is named after.
+pub(super) fn cluster_of(path: &Path) -> Option<String> {
+    Some(path.file_name()?.to_str()?.split_once('-')?.0.to_owned())
+}
+
+fn origin_of(path: &Path) -> Option<Origin> {
     FileReader::new(BufReader::new(File::open(path).ok()?)).ok()?.origin().ok()
 }

@@ -1,4 +1,5 @@
-//! The thread that drives a [`WarmRestart`]. It ends once the node's snapshots are obsolete.
+//! The thread that drives a [`WarmRestart`]. It ends once the files of the node's earlier
+//! processes are obsolete.
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -10,13 +11,15 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
+use ringhold_node::namespaces::configure;
 use ringhold_node::snapshot::file::ReadError;
 use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart, is_last_snapshot};
 use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
 
-use super::{BUFFER_LEN, Progress, SnapshotDir, skip_command};
+use super::recovery::{Recovered, Recovery, remove_interrupted};
+use super::{BUFFER_LEN, LogFiles, Progress, SnapshotDir, await_backlog, skip_command};
 use ringhold_host::clock::boot_time;
 use ringhold_server::shared::Shared;
 use ringhold_server::status::MembershipEnd;
@@ -99,12 +102,23 @@ impl Task {
     fn run(mut self) {
         let _span = tracing::error_span!("node", name = %self.shared.node.name).entered();
         while let Some(view) = self.shared.status.view().filter(|_| !self.is_canceled()) {
-            match (self.restart.poll(&view, &self.shared.node.clock), &self.dir) {
+            match (self.restart.poll(&view, &self.shared.node), &self.dir) {
                 (RestartStep::Propose(command), _) => {
                     self.shared.shards.outbox.send_command(command);
                 }
                 (RestartStep::Load(request), Some(dir)) => {
                     let path = dir.path_of(&view.map, request.saved);
+                    let log = LogFiles::new(dir, &view.map, request.saved);
+                    self.apply_policies();
+                    remove_interrupted(dir, &view, request.saved);
+                    if request.purpose == Purpose::Restore
+                        && !path.exists()
+                        && view.map.write_log(request.saved).is_some()
+                        && !log.for_replay().is_empty()
+                    {
+                        self.replay(&log, &request, &view.map);
+                        continue;
+                    }
                     let loaded = self.load(&path, &request, &view.map);
                     match loaded.or_else(|error| self.handle_error(path, &request, error)) {
                         Ok(()) => continue,
@@ -144,11 +158,33 @@ impl Task {
         self.is_canceled.load(Ordering::Relaxed)
     }
 
+    /// Tells the shards which entries may be evicted, which decides those that a load logs.
+    fn apply_policies(&self) {
+        let Shared { node, shards, .. } = &*self.shared;
+        for namespace in node.namespaces.all() {
+            // Without memory for a namespace, the load of its entries fails too.
+            _ = configure(shards, &namespace, node.clock.at(boot_time()));
+        }
+    }
+
+    fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
+        if !self.restart.may_replay(request, map) {
+            return;
+        }
+        let is_canceled = &|| self.is_canceled();
+        let Recovered { slots, is_incomplete } =
+            Recovery { shared: &self.shared, files, request, map, is_canceled }.run();
+        if is_incomplete {
+            self.incomplete.extend(files.for_replay());
+        }
+        self.restart.loaded(&slots, &self.shared.node);
+    }
+
     fn load(&mut self, path: &Path, request: &LoadRequest, map: &Map) -> Result<(), LoadError> {
         let Shared { node, shards, .. } = &*self.shared;
         let file = File::open(path).map_err(ReadError::Io)?;
         let mut progress =
-            Progress::start("loading", file.metadata().map_err(ReadError::Io)?.len());
+            Progress::start("loading the snapshot", file.metadata().map_err(ReadError::Io)?.len());
         let mut load =
             Load::begin(BufReader::with_capacity(BUFFER_LEN, file), request, map, shards)?;
         let slots = loop {
@@ -157,6 +193,7 @@ impl Task {
                 None if self.is_canceled() => return Ok(()),
                 None => progress.report(load.position()),
             }
+            await_backlog(node, &|| self.is_canceled());
         };
         if request.purpose == Purpose::Resync {
             let (entries, took) = (load.counts.tally.written, progress.elapsed());
@@ -166,7 +203,7 @@ impl Task {
             );
             return Ok(());
         }
-        self.restart.loaded(&slots);
+        self.restart.loaded(&slots, node);
         self.spanned.append(&mut load.spanned);
         let LoadCounts { tally, dropped, relocated, .. } = load.counts;
         let (entries, expired, took) = (tally.written, tally.expired, progress.elapsed());
@@ -207,7 +244,9 @@ impl Task {
         };
         let (why, needs_operator) = match error {
             LoadError::File(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
-                warn!("there is no snapshot {name}, as after a crash: {consequence}");
+                warn!(
+                    "there is no snapshot {name} and no write log, as after the crash of a cache: {consequence}"
+                );
                 return Ok(());
             }
             LoadError::File(ReadError::Io(error)) => (format!("{error}: make it readable"), true),

@@ -73,12 +73,13 @@ impl Space {
     }
 
     /// A file system that reports no size counts as unlimited.
-    fn free_len(&self) -> u64 {
+    pub(super) fn free_len(&self) -> u64 {
         let stats = rustix::fs::statvfs(&self.dir).ok().filter(|it| it.f_blocks > 0);
         stats.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
     }
 
-    fn delete_next(&mut self) -> Option<u64> {
+    /// Deletes one backup, and returns its length.
+    pub(super) fn delete_next(&mut self) -> Option<u64> {
         let (path, len) = self.spare.pop_front()?;
         warn!("deleting {} early, because the disk is full: enlarge it", path.display());
         Some(fs::remove_file(path).map_or(0, |()| len))

@@ -3,8 +3,8 @@
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::NodeName;
-use ringhold_types::id::Member;
+use ringhold_cluster::map::node::{NodeName, NodeState};
+use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Destination, Output, RETRY_INTERVAL, last_incarnation, send};
@@ -16,6 +16,9 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Interval after which another member is asked, in case the seeds are gone. Each costs a
 /// handshake.
 const ROTATION_PERIOD: Duration = Duration::from_secs(1);
+/// The feature version of the first release whose leader accepts an activation from a process that
+/// has not registered.
+const ACTIVATION_VERSION_MIN: u16 = 6;
 
 impl Controller {
     /// Returns the name of a `member` that is too old for this release. Discovery misses one that
@@ -51,11 +54,11 @@ impl Controller {
         if self.map.idx.0 == 0 {
             return;
         }
-        let command = Command::Register {
+        let command = self.activation().unwrap_or_else(|| Command::Register {
             name: self.identity.name.clone(),
             after: last_incarnation(&self.map, &self.identity.name),
             announced: Box::new(self.identity.announced.clone()),
-        };
+        });
         if self.log.as_ref().is_some_and(|log| log.is_established()) {
             // A restarted voter can become leader before it is a member again. It may register
             // itself, because holding its predecessor's log proves that the predecessor is gone.
@@ -64,5 +67,24 @@ impl Controller {
             let control = Control::Propose { command, suspect: None };
             send(Destination::Member(leader), control, out);
         }
+    }
+
+    /// Returns the command that ends the removal of this node's predecessor, if that is due.
+    ///
+    /// It precedes the registration, and is never sent once it has had its effect. So it cannot
+    /// undo a removal of this process.
+    fn activation(&mut self) -> Option<Command> {
+        let (node, record) = self.map.node_by_name(&self.identity.name)?;
+        self.surveys.seeds.replaces_removed &= self.has_departed(node);
+        let leader = self.map.node(self.leader()?.node)?;
+        let is_due = self.surveys.seeds.replaces_removed
+            && leader.announced.versions.max >= ACTIVATION_VERSION_MIN;
+        let weight = record.announced.weight;
+        is_due.then_some(Command::SetNode { node, state: NodeState::Active, weight })
+    }
+
+    /// Returns whether an operator has removed `node`, and its process has ended.
+    pub(super) fn has_departed(&self, node: NodeId) -> bool {
+        self.map.node(node).is_some_and(|it| !it.is_alive && it.state == NodeState::Leaving)
     }
 }

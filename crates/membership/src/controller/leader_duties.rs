@@ -6,6 +6,7 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::{FailureReport, Suspicions};
 use ringhold_cluster::leader::{Leader, LeaderOutput};
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::error::ProposeError;
 use ringhold_cluster::meta::membership::RaftId;
@@ -244,6 +245,12 @@ impl Controller {
         }
         match (&command, from) {
             (Command::Register { .. }, _) => self.on_claim(now, from, command, out),
+            // A new node ends the removal of its predecessor before it registers.
+            (Command::SetNode { node, state: NodeState::Active, .. }, Sender::Unregistered(_)) => {
+                if self.has_departed(*node) {
+                    self.enqueue_command(command);
+                }
+            }
             (_, Sender::Unregistered(_) | Sender::Voter(_)) => {
                 out.push(Output::ProtocolViolation { from });
             }
@@ -320,7 +327,7 @@ impl Controller {
         let Some(leading) = &mut self.leading else { return };
         let mut lead_out = LeaderOutput::default();
         if outcome == ProbeOutcome::Refused {
-            self.exits.note_exit(now, member);
+            self.exits.note_refusal(member);
             leading.lead.on_connection_refused(member, &mut lead_out);
         }
         if let Some(claim) = leading.claims.remove(&member) {
@@ -360,7 +367,7 @@ impl Controller {
         let slack = self.detection_slack(now);
         let Some(leading) = &mut self.leading else { return };
         leading.lead.set_slack(slack);
-        leading.lead.set_proven_exits(self.exits.proven().collect());
+        leading.lead.set_proven_exits(self.exits.proven());
         leading.caught_up_at.retain(|_, at| now.since(*at) < CATCH_UP_INTERVAL);
         let map = &self.map;
         let voters =

@@ -117,8 +117,8 @@ impl Controller {
         self.meta_delay = delay.min(self.meta_delay + HEARTBEAT_PERIOD / 4);
         // A slow member loses its replicas although it is in contact.
         if !self.map.is_slow(self.view.me) {
-            self.exits.note_leader_reply(now, self.meta_acked_at);
-            self.pair.note_leader_reply(now, self.meta_acked_at, &self.map);
+            self.exits.note_leader_reply(now);
+            self.pair.note_leader_reply(now, &self.map);
         }
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }

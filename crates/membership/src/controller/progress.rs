@@ -132,8 +132,8 @@ impl Controller {
 
     /// Returns the peers whose slots this node should take: the suspects, and the slow members.
     ///
-    /// A member in contact with the leader relies on its replicas being current ([`super::exits`]).
-    /// A slow one therefore gets as long as a silent one to find out.
+    /// A member of 0.4.0 in contact with the leader relies on its replicas being current. A slow
+    /// member therefore gets as long as a silent one to find out.
     pub(super) fn failed_peers(&mut self, now: Instant) -> Vec<Member> {
         let since = self.progress.isolated_since.unwrap_or(now);
         self.progress.isolated_since = self.progress.links.is_isolated().then_some(since);

@@ -43,9 +43,9 @@ impl Controller {
     /// Handles a connection rejected at `member`'s address. A new process may have started there
     /// before the old one was missed. If it is still the same member, the recall has no effect.
     pub(super) fn on_rejected(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
-        self.note_process_exit(now, member);
+        self.exits.note_refusal(member);
         let was_leader = self.leader() == Some(member) && self.log.is_some();
-        if self.should_send_recalls(now) || was_leader || self.pair.lost_voter.is_some() {
+        if self.should_send_recalls(now) || was_leader {
             out.push(Output::Recall { node: member.node });
         }
     }
@@ -65,9 +65,14 @@ impl Controller {
         self.me.is_none() && self.log.is_none() && recall.name == self.identity.name
     }
 
+    /// Returns whether this process ignores all recalls.
+    #[must_use]
+    pub(crate) fn ignores_recalls(&self) -> bool {
+        self.surveys.seeds.ignores_recalls
+    }
+
     /// Returns whether this process may accept a recall: it has the recalled name, and it
-    /// bootstrapped its own cluster, which has no other nodes and no namespace definitions. The
-    /// caller must also check that the shards are empty.
+    /// bootstrapped its own cluster, whose map is unused. The caller must also check the shards.
     #[must_use]
     pub(crate) fn may_accept_recall(&self, recall: &Recall) -> bool {
         self.me == Some(FIRST_MEMBER)
@@ -75,5 +80,9 @@ impl Controller {
             && recall.cluster != self.map.cluster
             && self.map.nodes().count() == 1
             && self.map.namespaces().next().is_none()
+            && self.map.users.rules.is_empty()
+            && self.map.config().values.is_empty()
+            && self.map.libraries().libraries.is_empty()
+            && self.map.memory == 0
     }
 }

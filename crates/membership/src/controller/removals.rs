@@ -1,7 +1,7 @@
 //! Delays the planned removal of a replica until its holder has the leader's current map.
 //!
-//! That map shows the slot with more replicas than it needs. A member that survives a quorum loss
-//! therefore knows which of its replicas may have been removed unseen ([`super::exits`]).
+//! That map shows the slot with more replicas than it needs. A node of 0.4.0 that survives a
+//! quorum loss relies on it to tell which of its replicas may have been removed unseen.
 
 use std::collections::BTreeMap;
 

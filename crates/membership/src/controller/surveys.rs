@@ -2,13 +2,12 @@
 //! ([`crate::recovery`]).
 //!
 //! A healthy member runs none. There are three reasons for one: the process has no leader, another
-//! cluster or a restarted peer has contacted it, or it is the leader and a second cluster may
-//! appear at its seeds.
+//! cluster recalls it, or it is the leader and a second cluster may appear at its seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringhold_cluster::map::node::{NodeName, NodeState};
+use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::{ClusterId, FIRST_MEMBER};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::timing::{META_DEAD, META_LEASE};
@@ -19,7 +18,7 @@ use ringhold_types::time::{Duration, Instant};
 use super::{Controller, Output};
 use crate::entry::hash_seeds;
 use crate::peers::Recall;
-use crate::recovery::{Census, MergeEvidence, Verdict};
+use crate::recovery::{Census, Verdict};
 use crate::survey::{ClusterState, Finding, LogState, NodeStatus, Stage, Survey};
 use crate::{Rejoin, Seeds};
 
@@ -48,7 +47,7 @@ const REDISCOVER_WAIT: Duration = Duration::from_secs(2);
 /// The survey state of one process.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
-    seeds: Seeds,
+    pub(super) seeds: Seeds,
     /// When the next survey may start, or `None` while one is running.
     next_at: Option<Instant>,
     /// Since when this process has had neither a leader nor a map newer than this one.
@@ -58,11 +57,12 @@ pub(super) struct Surveys {
     /// See [`ClusterState::callers`]. Addresses learned from others are not passed on, so a stale
     /// one does not circulate.
     callers: BTreeMap<Arc<str>, Instant>,
-    /// The other clusters that recalled this node, and those found at its seeds.
+    /// The other clusters that have recalled this node.
     recalled_by: BTreeMap<ClusterId, Instant>,
-    found_at_seeds: BTreeMap<ClusterId, Instant>,
-    /// See [`ClusterState::recalled_at_seeds`].
-    recalled_at_seeds: BTreeMap<ClusterId, Instant>,
+    /// See [`ClusterState::other_clusters`].
+    other_clusters: BTreeMap<ClusterId, Instant>,
+    /// An address in a cluster that this one has found, or that has found this one, and when.
+    other_address: Option<(Arc<str>, Instant)>,
     /// Since when each member has not replied, while there is no leader.
     silent_since: BTreeMap<Member, Instant>,
     /// The verdict of the last survey, and since when all surveys have agreed on it.
@@ -100,6 +100,7 @@ impl Controller {
 
     fn status(&self, now: Instant) -> NodeStatus {
         let log = self.log.as_ref().filter(|log| !log.membership().voters.is_empty());
+        let has_lease = self.me.is_some() && now.since(self.meta_acked_at) <= META_LEASE;
         let state = ClusterState {
             address: self.identity.announced.peer.0.first().cloned().unwrap_or_default(),
             cluster: self.map.cluster,
@@ -107,14 +108,14 @@ impl Controller {
             node_next: self.map.node_next(),
             member: self.me,
             has_leader: self.me.is_some() && self.has_leader(now),
-            has_lease: self.me.is_some() && now.since(self.meta_acked_at) <= META_LEASE,
+            forbids_reset: has_lease || !self.is_disposable(),
             log: log
                 .map(|log| LogState { idx: log.map().idx, membership: log.membership().clone() }),
-            witnessed_exits: self.exits.witnessed(now),
+            reserved_members: Vec::new(),
             seeds_hash: hash_seeds(&self.surveys.seeds.configured),
-            found_at_seeds: self.surveys.found_at_seeds.keys().copied().collect(),
-            recalled_at_seeds: self.surveys.recalled_at_seeds.keys().copied().collect(),
-            abandoned: self.surveys.seeds.abandoned,
+            other_clusters: self.surveys.other_clusters.keys().copied().collect(),
+            reserved_clusters: Vec::new(),
+            reserved_cluster: None,
             callers: (self.surveys.callers.iter())
                 .filter(|(_, at)| now.since(**at) < CONTACT_TTL)
                 .map(|(address, _)| Arc::clone(address))
@@ -135,9 +136,10 @@ impl Controller {
             None => own.state().is_some_and(ClusterState::is_rooted),
             Some(state) => {
                 let is_foreign = state.cluster != self.map.cluster;
-                if is_foreign {
-                    self.surveys.add_contact(now, &state.address);
-                } else if state.member.is_none() && !self.has_leader(now) {
+                if state.other_clusters.contains(&self.map.cluster) && is_foreign {
+                    self.surveys.other_address = Some((Arc::clone(&state.address), now));
+                }
+                if !is_foreign && state.member.is_none() && !self.has_leader(now) {
                     self.surveys.add_caller(now, &state.address);
                 }
                 is_foreign || state.map_idx < self.map.idx
@@ -154,13 +156,21 @@ impl Controller {
         }
     }
 
-    /// Returns the name of the node that bootstrapped the cluster, if it is missing and has not
-    /// been removed. It may have no seeds, and so bootstrap again.
-    fn missing_first_node(&self, now: Instant) -> Option<&NodeName> {
-        let record =
-            self.map.node(FIRST_MEMBER.node).filter(|it| it.state != NodeState::Leaving)?;
-        let is_suspect = self.heartbeats.is_suspect(now, record.member(FIRST_MEMBER.node));
-        (!record.is_alive || is_suspect).then_some(&record.name)
+    /// Returns the address of a node in another running cluster, if the two have recently found
+    /// each other by a seed or a recall. Only an operator can tell which one is wanted.
+    #[must_use]
+    pub fn other_cluster(&self, now: Instant) -> Option<&Arc<str>> {
+        let (address, at) = self.surveys.other_address.as_ref()?;
+        (now.since(*at) < CONTACT_TTL).then_some(address)
+    }
+
+    /// Returns whether the node that bootstrapped the cluster is missing and has not been removed.
+    /// It may have no seeds, and so bootstrap again.
+    fn is_first_node_missing(&self, now: Instant) -> bool {
+        self.map.node(FIRST_MEMBER.node).is_some_and(|record| {
+            let is_suspect = self.heartbeats.is_suspect(now, record.member(FIRST_MEMBER.node));
+            record.state != NodeState::Leaving && (!record.is_alive || is_suspect)
+        })
     }
 
     fn pause_for(&self, address_count: usize) -> Duration {
@@ -185,7 +195,7 @@ impl Controller {
             return;
         }
         let is_watching = self.leading.is_some()
-            && (self.surveys.seeds.may_bootstrap || self.missing_first_node(now).is_some());
+            && (self.surveys.seeds.may_bootstrap || self.is_first_node_missing(now));
         let surveys = &mut self.surveys;
         if !is_troubled {
             surveys.silent_since.clear();
@@ -234,8 +244,7 @@ impl Controller {
         let idle = if has_leader { PAUSE_WITH_LEADER } else { Duration::ZERO };
         let pause = PAUSE_MIN + self.pause_for(findings.len()) + idle;
         self.surveys.next_at = Some(now.after(pause));
-        let Surveys { recalled_by, found_at_seeds, recalled_at_seeds, .. } = &mut self.surveys;
-        for clusters in [recalled_by, found_at_seeds, recalled_at_seeds] {
+        for clusters in [&mut self.surveys.recalled_by, &mut self.surveys.other_clusters] {
             clusters.retain(|_, at| now.since(*at) < CONTACT_TTL);
         }
         findings.iter().for_each(|finding| self.learn_from(now, finding, out));
@@ -243,11 +252,6 @@ impl Controller {
             return;
         }
         let long_silent = self.long_silent_members(now, findings);
-        let recalled_by: Vec<ClusterId> = self.surveys.recalled_by.keys().copied().collect();
-        let evidence = MergeEvidence {
-            may_bootstrap: self.surveys.seeds.may_bootstrap,
-            recalled_by: &recalled_by,
-        };
         let own = self.status(now);
         let state = own.state().expect("a controller's process is running");
         let census = Census {
@@ -256,12 +260,13 @@ impl Controller {
             state,
             findings,
             long_silent: &long_silent,
-            evidence,
+            seeds: &self.surveys.seeds,
+            is_disposable: self.is_disposable(),
         };
         // Two surveys in a row must agree. That gives an election or a recall time to succeed.
         let previous = self.surveys.verdict.take();
         let Some(verdict) = census.verdict() else { return };
-        let since = previous.filter(|(it, _)| agree(it, &verdict)).map(|(_, since)| since);
+        let since = previous.filter(|(it, _)| *it == verdict).map(|(_, since)| since);
         let wait = if verdict == Verdict::Rediscover { REDISCOVER_WAIT } else { Duration::ZERO };
         match since {
             Some(since) if now.since(since) >= wait => self.carry_out(now, verdict, out),
@@ -275,29 +280,8 @@ impl Controller {
         let Some(state) = status.state() else { return };
         // A process without a map has no cluster yet.
         if state.cluster != self.map.cluster && self.map.idx > MapIdx(0) {
-            let is_first_node = self.missing_first_node(now) == Some(&status.name);
-            let has_leader = self.has_leader(now);
-            let surveys = &mut self.surveys;
-            if state.is_rooted() && surveys.seeds.configured.contains(&finding.target) {
-                remember(&mut surveys.found_at_seeds, state.cluster, now, CLUSTERS_MAX);
-                if is_first_node {
-                    remember(&mut surveys.recalled_at_seeds, state.cluster, now, CLUSTERS_MAX);
-                }
-                // A load balancer at the seed may lead elsewhere next time.
-                surveys.add_contact(now, &state.address);
-                out.push(Output::OtherCluster { address: Arc::clone(&finding.address) });
-            }
-            if has_leader {
-                return;
-            }
-            // Lost members may have restarted into that cluster, at addresses that no seed leads
-            // to.
-            let records =
-                finding.reply.map().into_iter().flat_map(|map| map.nodes()).map(|it| it.1);
-            let namesakes =
-                records.filter(|it| it.is_alive && self.map.node_by_name(&it.name).is_some());
-            for address in namesakes.filter_map(|record| record.announced.peer.0.first()) {
-                surveys.add_contact(now, address);
+            if state.is_rooted() && (self.me.is_some() || self.log.is_some()) {
+                self.on_other_cluster(now, finding, state.cluster, out);
             }
             return;
         }
@@ -311,16 +295,35 @@ impl Controller {
                 self.surveys.add_contact(now, address);
             }
         }
-        if let Some((node, record)) = self.map.node_by_name(&status.name)
-            && !state.is_rooted()
-        {
-            self.exits.note_successor(now, record.member(node));
-        }
         if state.member.is_none() && state.log.is_some() {
             out.push(Output::VoterMoved {
                 id: status.raft_id,
                 address: Arc::clone(&state.address),
             });
+        }
+    }
+
+    /// Handles a reply from another cluster. The address alone proves nothing, because an unrelated
+    /// deployment with the same secret may have taken it over.
+    fn on_other_cluster(
+        &mut self,
+        now: Instant,
+        finding: &Finding,
+        cluster: ClusterId,
+        out: &mut Vec<Output>,
+    ) {
+        // A node that an operator has removed is recalled too, but may have a new purpose.
+        let record = finding.reply.map().and_then(|map| map.node_by_name(&self.identity.name));
+        let is_missed = self.surveys.recalled_by.contains_key(&cluster)
+            && record.is_some_and(|(_, record)| record.state != NodeState::Leaving);
+        let address = Arc::clone(&finding.address);
+        if is_missed && self.map.nodes().count() == 1 {
+            self.is_superseded = true;
+            out.push(Output::Displaced { address });
+        } else if is_missed || self.surveys.seeds.configured.contains(&finding.target) {
+            remember(&mut self.surveys.other_clusters, cluster, now, CLUSTERS_MAX);
+            self.surveys.other_address = Some((Arc::clone(&address), now));
+            out.push(Output::OtherCluster { address });
         }
     }
 
@@ -337,22 +340,13 @@ impl Controller {
     }
 
     fn carry_out(&mut self, now: Instant, verdict: Verdict, out: &mut Vec<Output>) {
-        let rejoin = match verdict {
-            Verdict::TakeOver { gone, replicas } => {
-                return self.take_over_from(now, &gone, replicas, out);
+        match verdict {
+            Verdict::RestartEmpty { gone } => self.restart_empty(now, &gone, out),
+            Verdict::AwaitOperator => out.push(Output::QuorumGone),
+            Verdict::Rediscover => {
+                self.is_superseded = true;
+                out.push(Output::Rejoin { rejoin: Rejoin::Rediscover });
             }
-            Verdict::Merge { address } => {
-                Rejoin::Merge { peers: vec![address], abandoned: self.map.cluster }
-            }
-            Verdict::Rediscover => Rejoin::Rediscover,
-        };
-        self.is_superseded = true;
-        out.push(Output::Rejoin { rejoin });
+        }
     }
-}
-
-/// Returns whether two verdicts call for the same repair. Any node of a cluster may be named in a
-/// merge.
-fn agree(one: &Verdict, other: &Verdict) -> bool {
-    one == other || matches!((one, other), (Verdict::Merge { .. }, Verdict::Merge { .. }))
 }

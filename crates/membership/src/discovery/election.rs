@@ -6,8 +6,8 @@
 //! it has.
 //!
 //! Two nodes cannot both bootstrap: each queries after becoming a candidate, so at least one would
-//! see the other. Unreachable nodes do not count, however, so nodes on two sides of a partition may
-//! bootstrap two clusters.
+//! see the other. A node takes part only while all expected nodes answer, so a partition
+//! cannot hide a candidate.
 //!
 //! Source: the doorway in Lamport, "A New Solution of Dijkstra's Concurrent Programming Problem",
 //! 1974.

@@ -12,10 +12,11 @@ fn params(seeds: &[&str], policy: Policy) -> DiscoveryParams {
         name: name(1),
         nonce: 50,
         seeds: seeds.iter().map(|seed| Arc::from(*seed)).collect(),
+        expected_seeds: seeds.iter().map(|seed| Arc::from(*seed)).collect(),
         policy,
         log: None,
-        recall_wait: RECALL_WAIT,
-        abandoned: None,
+        joined: None,
+        recall_wait: Duration::ZERO,
     }
 }
 
@@ -58,18 +59,44 @@ fn is_prompt(elapsed: Option<Duration>) -> bool {
 }
 
 #[test]
-fn first_node_starts_after_the_recall_wait() {
-    assert_eq!(alone_after(params(&[], Policy::Join), &[]), Some(RECALL_WAIT));
+fn first_node_waits_only_if_its_predecessor_had_peers() {
+    assert_eq!(alone_after(params(&[], Policy::Join), &[]), Some(Duration::ZERO));
+    let restarted = DiscoveryParams { recall_wait: RECALL_WAIT, ..params(&[], Policy::Join) };
+    assert_eq!(alone_after(restarted, &[]), Some(RECALL_WAIT));
 }
 
 #[test]
-fn name_that_does_not_resolve_delays_a_bootstrap_but_a_refusal_does_not() {
+fn every_seed_must_answer_before_a_bootstrap() {
+    let params = params(&["2", "3"], Policy::Bootstrap { expected: 2 });
+    for reply in [Reply::Refused, Reply::Unreachable, Reply::Unresolved, Reply::Unresponsive] {
+        let mut discovery = Discovery::new(START, params.clone());
+        assert!(run(&mut discovery, &[starting(2, 2), finding(3, reply)]).is_none());
+        assert_eq!(discovery.obstacle(), &Obstacle::SilentSeed { seed: "3".into() });
+    }
+    assert!(is_prompt(alone_after(params, &[starting(2, 2), starting(3, 3)])));
+}
+
+#[test]
+fn stale_address_of_a_name_only_delays_a_bootstrap() {
     let after = |reply| {
-        alone_after(params(&["2"], Policy::Bootstrap { expected: 1 }), &[finding(2, reply)])
+        let stale = Finding { address: "9".into(), ..finding(2, reply) };
+        alone_after(params(&["2"], Policy::Bootstrap { expected: 2 }), &[starting(2, 2), stale])
     };
     assert!(is_prompt(after(Reply::Refused)));
-    assert!(after(Reply::Unresolved) >= Some(PATIENCE));
     assert!(after(Reply::Unresponsive) >= Some(PATIENCE));
+}
+
+#[test]
+fn used_node_neither_bootstraps_nor_lets_others_do_so() {
+    let (policy, joined) = (Policy::Bootstrap { expected: 2 }, Some(Joined { cluster: None }));
+    let used = DiscoveryParams { name: name(2), nonce: 7, joined, ..params(&["1"], policy) };
+    assert_eq!(alone_after(used.clone(), &[starting(1, 1)]), None);
+    assert_eq!(alone_after(DiscoveryParams { joined, ..params(&[], Policy::Join) }, &[]), None);
+
+    let status = Discovery::new(START, used).status();
+    let mut unused = Discovery::new(START, params(&["2"], policy));
+    assert!(run(&mut unused, &[finding(2, Reply::Status { status, map: None })]).is_none());
+    assert_eq!(unused.obstacle(), &Obstacle::UsedNode { name: name(2) });
 }
 
 #[test]
@@ -88,14 +115,14 @@ fn nodes_that_only_call_count_toward_the_expected_size() {
         let action = discovery.on_frame(START, &starting_status(node).request()[0]);
         assert!(matches!(action, FrameAction::Reply(_)));
     }
-    assert!(matches!(run(&mut discovery, &[]), Some((Outcome::Alone, _))));
+    assert!(matches!(run(&mut discovery, &[starting(1, 1)]), Some((Outcome::Alone, _))));
 }
 
 #[test]
 fn node_that_knew_a_cluster_bootstraps_only_if_every_peer_is_gone() {
     let policy = Policy::BootstrapIfGone { expected: 1 };
-    let after =
-        |reply| alone_after(params(&["2", "3"], policy), &[starting(2, 2), finding(3, reply)]);
+    let params = DiscoveryParams { expected_seeds: Vec::new(), ..params(&["2", "3"], policy) };
+    let after = |reply| alone_after(params.clone(), &[starting(2, 2), finding(3, reply)]);
     assert!(is_prompt(after(Reply::Refused)));
     for reply in [Reply::Unreachable, Reply::Unresponsive, Reply::Unresolved] {
         assert_eq!(after(reply), None);
@@ -113,25 +140,6 @@ fn sole_voter_waits_until_its_peer_is_seen_at_a_new_address() {
 }
 
 #[test]
-fn sole_voter_continues_if_its_moved_peer_has_bootstrapped_from_the_same_seeds() {
-    let log = LoggedCluster { map: Arc::new(map_of(2)), raft_id: RaftId(11), is_sole_voter: true };
-    let params = params(&["22"], Policy::Bootstrap { expected: 1 });
-    let after = |seeds_hash| {
-        let mut other = map_of(2);
-        other.cluster = ClusterId(99);
-        let mut status = member_status(&other, 2);
-        if let Stage::Running { state } = &mut status.stage {
-            state.seeds_hash = seeds_hash;
-        }
-        let moved = finding(22, Reply::Status { status, map: Some(Arc::new(other)) });
-        let params = DiscoveryParams { log: Some(log.clone()), ..params.clone() };
-        alone_after(params, &[finding(2, Reply::Unresponsive), moved])
-    };
-    assert!(is_prompt(after(hash_seeds(&params.seeds))));
-    assert_eq!(after(Some(1)), None, "a namesake with other seeds proves nothing");
-}
-
-#[test]
 fn node_with_a_log_ignores_the_cluster_that_a_former_peer_bootstrapped() {
     let log = LoggedCluster { map: Arc::new(map_of(3)), raft_id: RaftId(11), is_sole_voter: false };
     let params = DiscoveryParams { log: Some(log), ..params(&["2", "7"], Policy::Join) };
@@ -143,19 +151,16 @@ fn node_with_a_log_ignores_the_cluster_that_a_former_peer_bootstrapped() {
 }
 
 #[test]
-fn abandoned_cluster_is_joined_only_as_a_last_resort() {
-    let (abandoned, mut winner) = (map_of(5), map_of(3));
-    winner.cluster = ClusterId(99);
-    let found = |findings: &[Finding]| {
-        let params = params(&["2", "3"], Policy::BootstrapIfGone { expected: 1 });
-        let params = DiscoveryParams { abandoned: Some(abandoned.cluster), ..params };
-        match run(&mut Discovery::new(START, params), findings) {
-            Some((Outcome::Found(found), elapsed)) => (found.map.cluster, elapsed >= PATIENCE),
-            other => panic!("{other:?}"),
-        }
-    };
-    assert_eq!(found(&[offer(2, abandoned.clone()), offer(3, winner)]), (ClusterId(99), false));
-    assert_eq!(found(&[offer(2, abandoned.clone())]), (abandoned.cluster, true));
+fn member_without_a_log_enters_only_the_cluster_that_it_has_joined() {
+    let (own, mut other) = (map_of(3), map_of(5));
+    other.cluster = ClusterId(99);
+    let joined = Some(Joined { cluster: Some(own.cluster) });
+    let params = DiscoveryParams { joined, ..params(&["2", "3"], Policy::Join) };
+    let mut discovery = Discovery::new(START, params.clone());
+    assert!(run(&mut discovery, &[offer(2, other.clone())]).is_none());
+    assert_eq!(discovery.obstacle(), &Obstacle::OtherCluster);
+    let outcome = run(&mut Discovery::new(START, params), &[offer(2, other), offer(3, own)]);
+    assert!(matches!(outcome, Some((Outcome::Found(it), _)) if it.map.cluster != ClusterId(99)));
 }
 
 #[test]

@@ -214,7 +214,7 @@ mod tests {
         let member = |number| Member { node: NodeId(number), incarnation: Incarnation(1) };
         let part = |number: u64, len: usize| {
             let effect = vec![1; len].into();
-            Message { slot: Slot::MIN, body: Body::TransferPart { sid: 1, number, effect } }
+            Message::new(Slot::MIN, Body::TransferPart { sid: 1, number, effect })
         };
         let mut frames = Frames::default();
         assert!(frames.is_empty());

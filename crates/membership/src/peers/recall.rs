@@ -19,7 +19,7 @@ use crate::survey::NodeStatus;
 const ADDRESSES_MAX: usize = 16;
 
 /// The reply that accepts a recall. It also confirms that the process has no metadata log of any
-/// cluster.
+/// cluster, on which a node of 0.4.0 relies.
 pub const RECALL_ACCEPTED: &[u8] = &[1];
 
 /// A cluster's request that one of its nodes rejoin it.

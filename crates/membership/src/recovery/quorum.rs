@@ -1,34 +1,35 @@
-//! Proves that a cluster's quorum is permanently lost, and chooses the process that takes over.
+//! Proves that a cluster's quorum is permanently lost, and decides who may end that.
 //!
 //! Two things must hold. Every member of the map has replied or is gone, so no unseen part of the
 //! cluster can be serving. And so many voters have restarted without their log that the others can
 //! never form a majority again. A voter that is merely down may return with its log, so it does not
 //! count as lost.
+//!
+//! The survivors may have missed writes, so only an operator can let them serve their replicas. A
+//! cache without directories restarts empty instead.
 
 use ringhold_cluster::map::node::NodeRecord;
-use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::Member;
 
 use super::{Census, Verdict};
-use crate::survey::{ClusterState, Finding, NodeStatus, Reply};
+use crate::survey::{Finding, NodeStatus, Reply};
 
 /// The members of a cluster whose quorum is permanently lost, in node id order.
 #[derive(Debug, Default)]
-pub(super) struct QuorumLoss<'a> {
-    survivors: Vec<(Member, &'a ClusterState)>,
+pub(super) struct QuorumLoss {
+    survivors: Vec<Member>,
     gone: Vec<Member>,
 }
 
 impl<'a> Census<'a> {
     /// Returns the fate of each member, or `None` if a quorum may still exist or return.
-    pub(super) fn quorum_loss(&self) -> Option<QuorumLoss<'a>> {
+    pub(super) fn quorum_loss(&self) -> Option<QuorumLoss> {
         let mut loss = QuorumLoss::default();
         for (node, record) in self.map.nodes().filter(|(_, record)| record.is_alive) {
             let member = record.member(node);
             match self.fellows().find(|(status, _)| status.nonce == record.announced.nonce) {
-                Some((_, state)) => loss.survivors.push((member, state)),
+                Some(_) => loss.survivors.push(member),
                 None if self.is_gone(member, record) => loss.gone.push(member),
                 None => return None,
             }
@@ -61,15 +62,13 @@ impl<'a> Census<'a> {
         let address = record.announced.peer.0.first();
         let at_address = || self.findings.iter().filter(|it| Some(&it.target) == address);
         // A firewall refuses too, and the member behind it serves until its lease ends.
-        let has_stopped = self.long_silent.contains(&member)
-            || self.fellows().any(|(_, state)| state.witnessed_exits.contains(&member));
+        let has_stopped = self.long_silent.contains(&member);
         let is_vacated = |finding: &Finding| {
             matches!(finding.reply, Reply::Refused) && has_stopped
                 || finding.reply.status().is_some_and(|status| status.name == record.name)
         };
-        let is_proven = |successor: &NodeStatus| {
-            successor.raft_id.0 == record.announced.raft_id || self.long_silent.contains(&member)
-        };
+        let is_proven =
+            |successor: &NodeStatus| successor.raft_id.0 == record.announced.raft_id || has_stopped;
         at_address().next().is_some() && at_address().all(is_vacated)
             || self.successors(record).any(is_proven)
     }
@@ -82,31 +81,20 @@ impl<'a> Census<'a> {
                 .any(|it| it.announced.raft_id == id.0 && self.successors(it).next().is_none())
     }
 
-    /// Returns the takeover, if this process is the one to make it and can do so now.
-    pub(super) fn takeover(&self, loss: &QuorumLoss<'_>) -> Option<Verdict> {
-        // The choice does not depend on timing, so two processes never take over at once.
-        let is_chosen = match loss.survivors.first() {
-            Some((first, _)) => self.state.member == Some(*first),
-            None => {
-                let holders = self.fellows().filter(|(_, state)| state.log.is_some());
-                holders.map(|(status, _)| status.raft_id).min() == Some(self.own.raft_id)
-            }
-        };
-        let is_witness_to_all = |(member, state): &(Member, &ClusterState)| {
-            self.map.holds_no_slots(*member)
-                || loss.gone.iter().all(|gone| state.witnessed_exits.contains(gone))
-        };
-        let replicas =
-            if loss.survivors.iter().all(is_witness_to_all) || without(Rule::ExitsWitnessed) {
-                Replicas::Kept
-            } else if self.map.settings.is_auto_reset
-                && loss.survivors.iter().all(|(_, state)| !state.has_lease)
-            {
-                // No survivor serves any longer, so a reset cannot overlap with an old primary.
-                Replicas::Discarded
-            } else {
-                return None;
-            };
-        is_chosen.then(|| Verdict::TakeOver { gone: loss.gone.clone(), replicas })
+    /// Returns what this process does about the loss, if anything.
+    pub(super) fn after_loss(&self, loss: QuorumLoss) -> Option<Verdict> {
+        let QuorumLoss { survivors, gone } = loss;
+        // Without a survivor, this process has a log and cannot take an operator's command.
+        if survivors.is_empty() && self.seeds.is_forced {
+            return Some(Verdict::RestartEmpty { gone });
+        }
+        if !self.is_disposable {
+            return Some(Verdict::AwaitOperator);
+        }
+        // The choice does not depend on timing, so two processes never start a log at once.
+        let is_chosen = self.state.member.is_some_and(|me| survivors.first() == Some(&me));
+        let is_forbidden =
+            self.fellows().any(|(_, state)| state.is_rooted() && state.forbids_reset);
+        (is_chosen && !is_forbidden).then_some(Verdict::RestartEmpty { gone })
     }
 }

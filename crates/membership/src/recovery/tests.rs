@@ -1,13 +1,13 @@
 //! Tests of the verdicts. Node N is called `nN`, has the address and nonce N and the Raft id 10 +
 //! N.
 
+use std::sync::Arc;
+
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::node::{NodeName, NodeState, Registration};
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::membership::{Membership, RaftId};
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
-use ringhold_types::node::Weight;
-use ringhold_types::time::Now;
 
 use super::*;
 use crate::survey::{LogState, Reply, Stage};
@@ -48,7 +48,6 @@ pub(crate) fn member_status(map: &Map, node: u32) -> NodeStatus {
         map_idx: map.idx,
         node_next: map.node_next(),
         member: Some(member(node)),
-        has_lease: true,
         log: (node <= 3).then_some(LogState { idx: map.idx, membership }),
         seeds_hash: Some(1),
         ..ClusterState::default()
@@ -96,21 +95,22 @@ struct Case {
     own: NodeStatus,
     findings: Vec<Finding>,
     long_silent: Vec<Member>,
-    recalled_by: Vec<ClusterId>,
+    seeds: Seeds,
+    is_disposable: bool,
 }
 
 impl Case {
-    /// Node 1 of `count`, which saw nodes 2 and 3 exit.
+    /// Node 1 of `count`, in a cache without directories whose leases have ended.
     fn new(count: u32, findings: impl FnOnce(&Map) -> Vec<Finding>) -> Self {
         let map = map_of(count);
-        let own =
-            with(member_status(&map, 1), |it| it.witnessed_exits = vec![member(2), member(3)]);
+        let own = member_status(&map, 1);
         Self {
             findings: findings(&map),
             map,
             own,
             long_silent: Vec::new(),
-            recalled_by: Vec::new(),
+            seeds: Seeds::default(),
+            is_disposable: true,
         }
     }
 
@@ -124,38 +124,43 @@ impl Case {
 
     fn verdict(&self) -> Option<Verdict> {
         let state = self.own.state().expect("the process is running");
-        let may_bootstrap = state.seeds_hash.is_some();
-        let evidence = MergeEvidence { may_bootstrap, recalled_by: &self.recalled_by };
-        let Self { map, own, findings, long_silent, .. } = self;
-        Census { map, own, state, findings, long_silent, evidence }.verdict()
+        let Self { map, own, findings, long_silent, seeds, is_disposable } = self;
+        Census { map, own, state, findings, long_silent, seeds, is_disposable: *is_disposable }
+            .verdict()
     }
 }
 
-fn takeover(replicas: Replicas) -> Verdict {
-    Verdict::TakeOver { gone: vec![member(2), member(3)], replicas }
-}
-
-fn merge(address: &str) -> Verdict {
-    Verdict::Merge { address: Arc::from(address) }
+fn empty_restart() -> Verdict {
+    Verdict::RestartEmpty { gone: vec![member(2), member(3)] }
 }
 
 #[test]
-fn survivor_that_saw_the_voters_exit_keeps_its_replicas() {
-    assert_eq!(Case::two_restarted().verdict(), Some(takeover(Replicas::Kept)));
-}
-
-#[test]
-fn survivor_that_was_out_of_contact_discards_its_replicas_after_its_lease() {
-    let mut case = Case::two_restarted().own(|state| state.witnessed_exits = vec![member(2)]);
+fn cache_restarts_empty_once_no_survivor_forbids_it() {
+    assert_eq!(Case::two_restarted().verdict(), Some(empty_restart()));
+    assert_eq!(Case::two_restarted().own(|state| state.forbids_reset = true).verdict(), None);
+    let case = Case::new(4, |map| {
+        let fourth = with(member_status(map, 4), |state| state.forbids_reset = true);
+        vec![at(2, restarted(map, 2)), at(3, restarted(map, 3)), at(4, fourth)]
+    });
     assert_eq!(case.verdict(), None);
-    case = case.own(|state| state.has_lease = false);
-    assert_eq!(case.verdict(), Some(takeover(Replicas::Discarded)));
-    case.map.settings.is_auto_reset = false;
-    assert_eq!(case.verdict(), None, "the operator has asked to decide about resets");
 }
 
 #[test]
-fn voter_that_may_return_with_its_log_prevents_a_takeover() {
+fn any_other_cluster_waits_for_the_operator() {
+    let mut case = Case { is_disposable: false, ..Case::two_restarted() };
+    assert_eq!(case.verdict(), Some(Verdict::AwaitOperator));
+    case.seeds.is_forced = true;
+    assert_eq!(case.verdict(), Some(Verdict::AwaitOperator), "a survivor has replicas");
+
+    case.own = with(NodeStatus { nonce: 101, ..case.own }, |state| state.member = None);
+    let gone = [1, 2, 3].map(member).to_vec();
+    assert_eq!(case.verdict(), Some(Verdict::RestartEmpty { gone }));
+    case.seeds.is_forced = false;
+    assert_eq!(case.verdict(), Some(Verdict::AwaitOperator));
+}
+
+#[test]
+fn voter_that_may_return_with_its_log_prevents_a_restart() {
     let down = Case::new(3, |map| vec![at(2, restarted(map, 2)), finding(3, Reply::Refused)]);
     assert_eq!(down.verdict(), None);
     let with_log = |map: &Map| NodeStatus { raft_id: RaftId(13), ..restarted(map, 3) };
@@ -166,7 +171,7 @@ fn voter_that_may_return_with_its_log_prevents_a_takeover() {
 }
 
 #[test]
-fn member_that_may_still_run_prevents_a_takeover() {
+fn member_that_may_still_run_prevents_a_restart() {
     let voters = |map: &Map| vec![at(2, restarted(map, 2)), at(3, restarted(map, 3))];
     let with_fourth = |fourth: fn(&Map) -> Finding| {
         Case::new(4, |map| [voters(map), vec![fourth(map)]].concat()).verdict()
@@ -177,7 +182,7 @@ fn member_that_may_still_run_prevents_a_takeover() {
         None
     );
     assert_eq!(with_fourth(|map| at(4, with(member_status(map, 4), |it| it.map_idx.0 += 1))), None);
-    assert_eq!(with_fourth(|map| at(4, member_status(map, 4))), Some(takeover(Replicas::Kept)));
+    assert_eq!(with_fourth(|map| at(4, member_status(map, 4))), Some(empty_restart()));
 }
 
 #[test]
@@ -185,18 +190,17 @@ fn member_that_refuses_may_serve_behind_a_firewall_until_its_lease_has_ended() {
     let findings = |map: &Map| {
         vec![at(2, restarted(map, 2)), at(3, restarted(map, 3)), finding(4, Reply::Refused)]
     };
-    let mut case = Case::new(4, findings).own(|state| state.has_lease = false);
+    let mut case = Case::new(4, findings);
     assert_eq!(case.verdict(), None);
     case.long_silent = vec![member(4)];
     let gone = [2, 3, 4].map(member).to_vec();
-    assert_eq!(case.verdict(), Some(Verdict::TakeOver { gone, replicas: Replicas::Discarded }));
+    assert_eq!(case.verdict(), Some(Verdict::RestartEmpty { gone }));
 }
 
 #[test]
-fn only_the_first_survivor_takes_over() {
+fn only_the_first_survivor_starts_the_new_log() {
     let mut case = Case::new(4, |map| {
-        let first =
-            with(member_status(map, 1), |it| it.witnessed_exits = vec![member(2), member(3)]);
+        let first = member_status(map, 1);
         vec![at(1, first), at(2, restarted(map, 2)), at(3, restarted(map, 3))]
     });
     case.own = member_status(&case.map, 4);
@@ -211,7 +215,7 @@ fn voters_that_restart_elsewhere_count_as_gone_only_after_a_long_silence() {
     });
     assert_eq!(case.verdict(), None);
     case.long_silent = vec![member(2), member(3)];
-    assert_eq!(case.verdict(), Some(takeover(Replicas::Kept)));
+    assert_eq!(case.verdict(), Some(empty_restart()));
 }
 
 #[test]
@@ -224,70 +228,7 @@ fn joiner_looks_again_if_only_other_joiners_have_its_map() {
 }
 
 #[test]
-fn cluster_of_several_nodes_merges_only_if_the_seeds_lead_both_ways() {
-    let verdict = |size, ours: &[ClusterId], theirs: &[ClusterId]| {
-        let other = with(stranger(7, size), |state| state.found_at_seeds = theirs.to_vec());
-        let case = Case::new(2, |_| vec![at(7, other)]);
-        case.own(|it| (it.has_leader, it.found_at_seeds) = (true, ours.to_vec())).verdict()
-    };
-    assert_eq!(verdict(3, &[THEIRS], &[OURS]), Some(merge("7")));
-    assert_eq!(verdict(3, &[THEIRS], &[]), None);
-    assert_eq!(verdict(3, &[], &[OURS]), None);
-    assert_eq!(verdict(2, &[THEIRS], &[OURS]), None, "of two equal clusters the older one stays");
-}
-
-#[test]
-fn node_moved_to_another_cluster_on_purpose_causes_no_merge() {
-    // Node 2 was restarted with the seeds of a larger cluster.
-    let left_behind = Case::new(3, |_| vec![at(2, stranger(2, 5))]);
-    assert_eq!(left_behind.own(|state| state.has_leader = true).verdict(), None);
-    // Or of a smaller one, and its old cluster recalls it.
-    let mut moved = Case::new(2, |_| vec![at(7, stranger(7, 5))]);
-    moved.own = with(member_status(&moved.map, 2), |state| state.has_leader = true);
-    moved.recalled_by = vec![THEIRS];
-    assert_eq!(moved.verdict(), None);
-}
-
-#[test]
-fn recalled_first_node_merges_and_the_nodes_that_joined_it_follow() {
-    let mut first = Case::new(2, |_| vec![at(7, stranger(7, 3))])
-        .own(|state| (state.has_leader, state.seeds_hash) = (true, None));
-    assert_eq!(first.verdict(), None);
-    first.recalled_by = vec![THEIRS];
-    assert_eq!(first.verdict(), Some(merge("7")));
-
-    let watching = with(stranger(7, 3), |state| state.recalled_at_seeds = vec![OURS]);
-    (first.findings, first.recalled_by) = (vec![at(7, watching)], Vec::new());
-    assert_eq!(first.verdict(), Some(merge("7")), "the node restarted at another address");
-
-    let merged = with(stranger(1, 3), |state| state.abandoned = Some(OURS));
-    let mut second = Case::new(2, |_| vec![at(1, merged)]);
-    second.own = member_status(&second.map, 2);
-    assert_eq!(second.verdict(), Some(merge("1")));
-}
-
-#[test]
-fn survivor_joins_the_cluster_that_its_restarted_peers_have_formed() {
+fn survivor_leaves_it_to_the_operator_if_its_peers_have_formed_another_cluster() {
     let case = Case::new(3, |_| vec![at(2, stranger(2, 2)), at(3, stranger(3, 2))]);
-    let verdict = case.own(|state| state.found_at_seeds = vec![THEIRS]).verdict();
-    assert!(matches!(verdict, Some(Verdict::Merge { .. })), "{verdict:?}");
-}
-
-#[test]
-fn removed_node_keeps_the_cluster_that_it_has_started_since() {
-    let mut theirs = map_of(3);
-    let remove =
-        Command::SetNode { node: NodeId(1), state: NodeState::Leaving, weight: Weight::ONE };
-    theirs.apply(MapIdx(9), 1, &[remove]);
-    let reply = Reply::Status { status: stranger(2, 3), map: Some(Arc::new(theirs)) };
-    let mut case = Case::new(1, |_| vec![finding(2, reply)])
-        .own(|state| (state.has_leader, state.seeds_hash) = (true, None));
-    case.recalled_by = vec![THEIRS];
     assert_eq!(case.verdict(), None);
-}
-
-#[test]
-fn cluster_with_a_random_id_counts_as_older_than_any_with_a_timed_one() {
-    let timed = |unix_micros| ClusterId::new(Now { unix_micros, ..Now::default() }, u128::MAX);
-    assert!(ClusterId(0xA637 << 112) < timed(0) && timed(0) < timed(1000));
 }

@@ -4,7 +4,6 @@
 use ringhold_request::error::Failure;
 use ringhold_shard::access::Access;
 use ringhold_store::hash::KeyHash;
-use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing, Steps};
 
@@ -132,28 +131,11 @@ impl<'c> Call<'_, 'c> {
         self.transact(scope, |call| timing::run_timed(id, call))
     }
 
-    /// Records that `namespaces` have been flushed, once an open transaction commits.
-    pub(super) fn note_flush(&mut self, namespaces: impl IntoIterator<Item = u16>) {
-        if let Some(transaction) = &mut self.access.transaction {
-            return transaction.flushed.extend(namespaces);
-        }
-        // In a cluster, the client's node has determined the namespaces beforehand.
-        let may_wait = !self.access.shards().is_routed() && !self.state.record.is_internal();
-        for id in namespaces.into_iter().map(NamespaceId) {
-            if self.node.note_flush(id, &self.node.namespaces.name_of(id), self.now) && may_wait {
-                self.state.flushed.insert(id);
-            }
-        }
-    }
-
     fn commit(&mut self) {
-        let flushed = self.access.commit(self.now, &mut |message| {
+        self.access.commit(self.now, &mut |message| {
             let awaited = &mut self.state.messaging().awaited;
             self.node.broker.publish(message, awaited, self.now);
         });
-        if !flushed.is_empty() {
-            self.note_flush(flushed);
-        }
     }
 
     pub(crate) fn roll_back(&mut self) {

@@ -12,7 +12,6 @@ pub(super) mod geo;
 pub(super) mod hashes;
 pub(super) mod lists;
 pub(crate) mod long_read;
-mod removals;
 pub(super) mod sets;
 pub(super) mod sorted_ranges;
 pub(super) mod sorted_sets;
@@ -248,9 +247,7 @@ impl Editor<'_> {
         let (entry, view) = view_of(lookup, kind, task.clock)?;
         decide(view, task)?;
         let (delta, before) = (task.delta(), view.len());
-        // Deleting a missing key would make a merge delete the other cluster's whole collection.
         let after = if task.is_cleared() && entry.is_some() {
-            self.note_removal(kind, None);
             self.shard.update(key, now, |_| Decision::Delete)?;
             Some(0)
         } else if delta.edit_count() == 0 || entry.is_none() && !delta.adds() {
@@ -281,9 +278,6 @@ impl Editor<'_> {
         } else {
             with_eviction(self.shards, self.shard, now, |it| it.edit_collection(key, delta, now))?
         };
-        if !delta.only_adds() {
-            self.note_removal(kind, Some(delta));
-        }
         Ok(after.map(|after| Lengths { before, after }))
     }
 
@@ -321,7 +315,6 @@ impl Editor<'_> {
             let put = new.as_mut().map(|new| source.decision(new.put(deadlines)));
             shard.update(self.key, self.now, |_| put.unwrap_or(Decision::Delete))
         })?;
-        self.shard.note_deletion(self.key, self.now);
         Ok(())
     }
 }

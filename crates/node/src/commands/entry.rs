@@ -117,19 +117,10 @@ pub(super) fn edit_locked<S>(
             if is_wrong_type { Decision::Keep } else { decide(state, old, clock) }
         })
     })?;
-    if outcome == Outcome::Deleted {
-        shard.note_deletion(key, now);
-    }
     if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome) }
 }
 
 impl<'a> Call<'a, '_> {
-    /// Records that the client wants its first key gone, even if that is missing here.
-    pub(super) fn note_deletion(&mut self) {
-        let key = self.key(1);
-        self.access.write(key.at.slot, |shard, _| shard.note_deletion(key, self.now));
-    }
-
     /// Returns the entry whose key is argument `idx`.
     pub(super) fn target(&self, idx: usize, value_type: ValueType) -> Target<'a> {
         Target { key: self.key(idx), value_type, now: self.now }

@@ -113,7 +113,6 @@ pub(super) fn copy(call: &mut Call<'_, '_>) -> CommandResult {
     if call.key(1).bytes == target.bytes && call.state.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
-    call.locator().note_link(CommandId::Copy, call.args);
     let is_copied = call.atomically(LockScope::Command(CommandId::Copy), |call| {
         copy_entry(call, target, may_replace, Source::Kept)
     })?;
@@ -131,7 +130,6 @@ pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     if source.namespace == target.namespace {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
-    call.locator().note_link(CommandId::Move, call.args);
     let is_moved = call.atomically(LockScope::Command(CommandId::Move), |call| {
         let is_copied = copy_entry(call, target, false, Source::Removed)?;
         if is_copied {
@@ -168,7 +166,6 @@ fn write_copy(
     fate: Source,
 ) -> CommandResult {
     let (now, deadlines) = (call.now, content.deadlines);
-    note_deletion(call, target);
     let Some(kind) = content.trees else {
         call.access.write(target.at.slot, |shard, shards| {
             with_eviction(shards, shard, now, |shard| {
@@ -197,13 +194,7 @@ fn write_copy(
 
 fn remove_source(call: &mut Call<'_, '_>, source: Key<'_>) -> CommandResult {
     call.access.write(source.at.slot, |it, _| it.update(source, call.now, |_| Decision::Delete))?;
-    note_deletion(call, source);
     Ok(())
-}
-
-/// Records that `key` loses its value.
-fn note_deletion(call: &mut Call<'_, '_>, key: Key<'_>) {
-    call.access.write(key.at.slot, |shard, _| shard.note_deletion(key, call.now));
 }
 
 /// What happens to the source after an entry is written to another key.

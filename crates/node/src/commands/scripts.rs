@@ -158,7 +158,7 @@ fn run(
         seed: call.now.unix_micros,
         limits: limits(call),
     };
-    let rules = Rules::new(id, engine.script(idx), shebang, slot, call);
+    let rules = Rules::new(id, shebang, slot, call);
     let result = call.transact_script(scope, |call| {
         let (namespace, mut out) = (call.state.namespace, std::mem::take(&mut call.out.bytes));
         let (start, mut host) = (out.len(), ScriptHost::new(rules, call));

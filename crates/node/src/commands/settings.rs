@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringhold_cluster::map::config::{EVICTION_POLICY, FORMER_DEFAULT};
 use ringhold_request::number::{self, parse_memory};
 use ringhold_shard::messaging::events::EventClasses;
+use ringhold_shard::write_log::Scope;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::size::ByteSize;
@@ -115,7 +116,9 @@ pub(crate) const SETTINGS: &[Setting] = &[
         |text| parse_in_range(text, 0..=slow_log::ENTRIES_MAX),
         |node, count| node.users.denials.set_len_max(count.try_into().unwrap_or(usize::MAX)),
     ),
-    fixed("appendonly", |_| "no".to_owned()),
+    fixed("appendonly", |node| {
+        if node.write_log.summary().scope == Scope::All { "yes" } else { "no" }.to_owned()
+    }),
     // Its value is no number, so `Change::apply` sets it.
     mutable(
         OUTPUT_LIMITS,

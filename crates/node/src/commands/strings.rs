@@ -460,7 +460,7 @@ pub(super) fn getex(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// `GETDEL key`
 pub(super) fn getdel(call: &mut Call<'_, '_>) -> CommandResult {
-    get_and_update(call, |_, _| Decision::Delete).inspect(|()| call.note_deletion())
+    get_and_update(call, |_, _| Decision::Delete)
 }
 
 /// Replies with the value of argument 1, then applies the decision that `decide` makes from the

@@ -1,7 +1,6 @@
 //! Finds the slots of a connection's commands, which depend on the selected database.
 
 use ringhold_cluster::codec::Decode;
-use ringhold_cluster::map::view::View;
 use ringhold_request::args::Args;
 use ringhold_shard::intents::NamespaceSet;
 use ringhold_shard::watch::Token;
@@ -98,27 +97,6 @@ impl<'a> Locator<'a> {
         args: Args<'_>,
     ) -> impl Iterator<Item = NamespaceId> + use<> {
         self.foreign_key(id, args).map(|it| it.0).into_iter().chain([self.namespace])
-    }
-
-    /// Returns the two databases between which a command may pass keys.
-    fn link(self, id: CommandId, args: Args<'_>) -> Option<[NamespaceId; 2]> {
-        let pair = if id == CommandId::SwapDb {
-            [parse_database(args.get(1)).ok()?, parse_database(args.get(2)).ok()?]
-        } else if matches!(id, CommandId::Copy | CommandId::Move) {
-            [self.namespace, self.foreign_key(id, args)?.0]
-        } else {
-            return None;
-        };
-        (pair[0] != pair[1]).then_some(pair)
-    }
-
-    /// Records those databases, whose flushes must then be saved together. Returns whether there
-    /// are any.
-    pub(crate) fn note_link(self, id: CommandId, args: Args<'_>) -> bool {
-        let Some(pair) = self.link(id, args) else { return false };
-        let view = self.node.latest_view.get().unwrap_or_else(View::of_non_member);
-        self.node.process.unsaved.note_link(pair, &view.map);
-        true
     }
 
     /// Like [`Self::namespaces`], for a transaction.

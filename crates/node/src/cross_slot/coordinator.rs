@@ -14,7 +14,7 @@ use std::ops::Range;
 use ringhold_cluster::map::SlotConfig;
 use ringhold_cluster::map::view::View;
 use ringhold_request::buffer_budget::BufferBudget;
-use ringhold_request::forward_frame::{Outcome, SHORT_LEN_MAX};
+use ringhold_request::forward_frame::{Outcome, SHORT_LEN_MAX, add_sync_point};
 use ringhold_shard::intents::AttemptId;
 use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_shard::records::Origin;
@@ -77,6 +77,12 @@ impl<'a> Context<'a> {
 
     fn send(&self, to: Member, frame: &[u8]) {
         let outbox = &self.shards.outbox;
+        let sync_point = self.shards.log_state().point();
+        if sync_point > 0 && to != self.view.me {
+            let mut marked = frame.to_vec();
+            add_sync_point(&mut marked, sync_point);
+            return outbox.send_request(to, marked);
+        }
         match (to == self.view.me, frame.len() <= SHORT_LEN_MAX) {
             (true, true) => outbox.send_copy_to_self(to, frame),
             (true, false) => outbox.send_to_self(to, frame.to_vec()),

@@ -1,7 +1,6 @@
 //! Admission: the checks before a request starts. They change only the connection's user and its
 //! monitoring state.
 
-mod flushes;
 mod request_id;
 
 use std::mem::discriminant;
@@ -9,8 +8,10 @@ use std::mem::discriminant;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_script::Script;
 use ringhold_shard::client_registry::Pause;
+use ringhold_shard::write_log::Brake;
 use ringhold_types::memory::UNRESERVED_LEN_MAX;
 use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::memcache::{Format, Operation};
@@ -26,7 +27,7 @@ use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::cross_slot;
 use crate::forward::replies::{Pending, Replies};
-use crate::input::decoded::Body;
+use crate::input::decoded::{Body, HttpRequest};
 use crate::input::footprint::{self, Scope};
 use crate::input::request::Request;
 use crate::memcache::access;
@@ -50,7 +51,7 @@ pub(super) fn admit(
     if let Some(work) = continuation.work() {
         Wait::PeerReplies.when(continuation.awaits_reply())?;
         // A request that has begun elsewhere is completed, even if its user is gone.
-        if let Work::Transaction(..) | Work::Flush(_) = work {
+        if let Work::Transaction(..) = work {
             return Ok(());
         }
     } else {
@@ -69,6 +70,12 @@ pub(super) fn admit(
         {
             refresh_user(state, env.node)?;
             state.authorize(id, args, env.node).map_err(Stop::Refuse)?;
+        }
+        if env.brake != Brake::Off && !state.is_peer() && is_write(request, state) {
+            return Err(match env.brake {
+                Brake::Refuse => Stop::Fail(Failure::LOG_FAILS),
+                Brake::Off | Brake::OnBacklog | Brake::Wait => Stop::Wait(Wait::WriteLog),
+            });
         }
         if env.view.is_some() && !state.is_peer() {
             reserve_copies(request, state)?;
@@ -157,9 +164,6 @@ fn check_order(
         let is_next = request.command.is_some_and(|(id, _)| subscribes(id as u16));
         Wait::EarlierReplies.when(pending.is_any && !is_next)?;
     }
-    if request.node.must_save_flush() {
-        flushes::check(request, state, pending, view)?;
-    }
     if request.node.layouts().is_any_isolated() && !state.is_peer() {
         check_isolation(request, state, pending)?;
     }
@@ -199,17 +203,27 @@ fn check_isolation(
 
 #[cold]
 fn pause_applies(request: &Request<'_>, state: &ConnectionState, pause: Pause) -> bool {
-    let is_write = match (request.command, request.memcache(), &state.transaction) {
-        (Some((id, _)), ..) if id.command().traits.has(Traits::IGNORES_PAUSE) => return false,
+    let may_pause = match request.command {
+        Some((id, _)) => !id.command().traits.has(Traits::IGNORES_PAUSE),
+        None => request.memcache().is_some(),
+    };
+    // The client's node does the pausing. If a primary did, a write would time out in doubt.
+    may_pause && !state.is_peer() && (pause == Pause::All || is_write(request, state))
+}
+
+/// Returns whether the request may change an entry now.
+#[cold]
+fn is_write(request: &Request<'_>, state: &ConnectionState) -> bool {
+    match (request.command, request.memcache(), &state.transaction) {
         (Some((CommandId::Exec, _)), _, queue) => {
             queue.iter().flat_map(|it| it.iter()).any(|(id, _)| id.command().is_write())
         }
         (Some((id, args)), _, queue) => queue.is_none() && footprint::is_write(id, args),
         (None, Some(exchange), _) => exchange.request.operation.is_write(),
-        (None, None, _) => return false,
-    };
-    // The client's node does the pausing. If a primary did, a write would time out in doubt.
-    !state.is_peer() && (is_write || pause == Pause::All)
+        (None, None, _) => {
+            request.http().and_then(HttpRequest::parse).is_some_and(|it| it.method.is_write())
+        }
+    }
 }
 
 /// Adopts the changes to the user, and closes the connection if that is gone.

@@ -6,6 +6,7 @@ use ringhold_request::error::Fault;
 use ringhold_request::output::Output;
 use ringhold_shard::access::Access;
 use ringhold_shard::locks::Shards;
+use ringhold_shard::write_log::Brake;
 use ringhold_types::time::Now;
 
 use crate::commands::Call;
@@ -28,6 +29,8 @@ pub(super) struct Env<'a> {
     pub(super) is_awaiting_users: bool,
     /// Whether the requests of clients wait for a restore.
     pub(super) is_restoring: bool,
+    /// What the write log does to the writes of clients.
+    pub(super) brake: Brake,
 }
 
 impl<'a> Env<'a> {
@@ -45,6 +48,7 @@ impl<'a> Env<'a> {
             view,
             is_awaiting_users: node.users.is_awaiting_map(),
             is_restoring: node.loading.is_blocking(),
+            brake: node.write_log.state.brake(),
             users_generation: node.users.generation(),
         }
     }

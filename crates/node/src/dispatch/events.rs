@@ -83,7 +83,9 @@ impl<S: Sessions> Events<'_, S> {
             broker.receive(from, frame, &self.node.clients, now);
             return Ok(Received::Nothing);
         }
-        Ok(match Frame::from_bytes(frame)? {
+        let (frame, sync_point) = Frame::with_sync_point(frame)?;
+        self.node.write_log.state.raise_point(sync_point);
+        Ok(match frame {
             Frame::ForwardedRequest(request) => {
                 self.batch.add_forwarded(from, &request, self.node);
                 Received::Request

@@ -16,6 +16,7 @@ use ringhold_request::forward_frame::ClientProtocol;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::prefetch::{Block, ShardSet};
 use ringhold_shard::records::{RequestId, Verdict};
+use ringhold_shard::write_log::Brake;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::EntryRef;
 use ringhold_store::entry::Lookup;
@@ -62,6 +63,7 @@ pub(super) struct Run<'a, 'r> {
 pub(super) fn is_enabled(env: &Env<'_>) -> bool {
     !(env.is_awaiting_users
         || env.is_restoring
+        || env.brake != Brake::Off
         || env.node.broker.active_events().needs_general_path())
 }
 

@@ -31,9 +31,8 @@ use crate::input::decoded::{Body, HttpRequest};
 use crate::input::footprint::Scope;
 use crate::input::request::Request;
 use crate::memcache::errors;
-use crate::session::continuation::{Continuation, FlushSave, Work};
+use crate::session::continuation::Continuation;
 use crate::session::wait::{Timeout, Wait, Waiting};
-use crate::state::unsaved::FlushedSet;
 use crate::stats::Counter;
 use crate::timeouts::{DEFERRAL_TIMEOUT, LEADERLESS_TIMEOUT, Timeouts, WAIT_TIMEOUT};
 
@@ -45,8 +44,6 @@ pub(super) struct Finisher<'a, 'r> {
     pub(super) order: &'a mut ArrivalOrder,
     pub(super) env: &'a Env<'a>,
     pub(super) start: ReplyStart,
-    /// Whether the request was executed and audited before its last wait.
-    pub(super) is_resumed: bool,
 }
 
 /// Makes a connection wait for a `reason` that cannot time out now.
@@ -82,7 +79,6 @@ impl Finisher<'_, '_> {
         if let Some((id, args)) = self.request.command.filter(|it| may_be_audited(it.0))
             && self.state.is_client()
             && self.state.is_authenticated
-            && !self.is_resumed
         {
             let reply = self.replies.output.bytes.get(self.start.position.bytes..);
             record_command(id, args, reply.unwrap_or_default(), self.state, self.env.node);
@@ -90,11 +86,7 @@ impl Finisher<'_, '_> {
         if self.state.messaging.is_some() {
             self.end_messaging();
         }
-        if !self.state.flushed.is_empty() {
-            let save = FlushSave::Due(std::mem::take(&mut self.state.flushed));
-            self.continuation.begin(Work::Flush(Box::new(save)), None);
-            self.withhold_reply(wait);
-        } else if let Some(envelope) = self.envelope()
+        if let Some(envelope) = self.envelope()
             // A reply that took a ticket is translated when it leaves the queue.
             && self.start.number == self.replies.tickets.number_next
             && let Some(MemcacheState { list_error, .. }) = self.state.memcache_mut()
@@ -249,7 +241,6 @@ impl Finisher<'_, '_> {
     /// Does for a rejected request what its handler would have: ends the transaction and applies
     /// `CLIENT REPLY`.
     fn end_rejected(&mut self) {
-        self.state.flushed = FlushedSet::default();
         self.state.transaction = None;
         self.state.disposition = self.request.disposition();
         if self.request.is(CommandId::Exec) {
@@ -272,7 +263,7 @@ impl Finisher<'_, '_> {
             {
                 self.replies.counts.add(Counter::CrossSlotTransactions, 1);
             }
-            if self.continuation.awaits_reply() || !self.state.flushed.is_empty() {
+            if self.continuation.awaits_reply() {
                 self.replies.release_until(self.start.position);
             }
         } else if !self.order.is_empty() {

@@ -9,7 +9,8 @@ use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
-    ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
+    ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, add_sync_point,
+    connection_and_number_of,
 };
 use ringhold_request::output::{Output, copy_inserts};
 use ringhold_shard::locks::Shards;
@@ -18,7 +19,7 @@ use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::{ConnectionOutput, Sessions};
-use crate::cross_slot::coordinator::Submission;
+use crate::cross_slot::coordinator::{self, Submission};
 use crate::forward::faults::{FaultFormatter, ReplyFormatter as _};
 use crate::forward::probes::SendId;
 use crate::session::Session;
@@ -116,9 +117,12 @@ impl PeerSessions {
     #[inline]
     pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &Shards) {
         let frame = Frame::Reply { ticket: to.ticket, map: to.map, outcome };
+        let is_step = connection_and_number_of(to.ticket).0 == coordinator::CONNECTION;
+        let sync_point = if is_step { shards.log_state().point() } else { 0 };
         if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
             self.frame.clear();
             frame.encode(&mut self.frame);
+            add_sync_point(&mut self.frame, sync_point);
             match to.is_local {
                 true => shards.outbox.send_copy_to_self(to.member, &self.frame),
                 false => shards.outbox.send_copy(to.member, &self.frame),
@@ -126,7 +130,9 @@ impl PeerSessions {
         } else if to.is_local {
             shards.outbox.send_to_self(to.member, frame.to_bytes());
         } else {
-            shards.outbox.send_request(to.member, frame.to_bytes());
+            let mut frame = frame.to_bytes();
+            add_sync_point(&mut frame, sync_point);
+            shards.outbox.send_request(to.member, frame);
         }
     }
 

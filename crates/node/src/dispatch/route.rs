@@ -44,8 +44,6 @@ const REDIRECT_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Where a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
-    /// It has flushed, and a backup must save that.
-    SaveFlush,
     /// The metadata log carries it out, and its handler then writes the reply.
     MetadataLog,
     /// It makes attempts until it has an element or times out.
@@ -106,9 +104,7 @@ pub(super) fn route(
         return Ok(destination);
     }
     let is_placed = match tried {
-        None | Some(Destination::SaveFlush | Destination::MetadataLog | Destination::Block) => {
-            false
-        }
+        None | Some(Destination::MetadataLog | Destination::Block) => false,
         Some(Destination::KeyList | Destination::Here(_)) => true,
         Some(Destination::Elsewhere(way)) => way != Way::Broadcast,
     };
@@ -144,7 +140,6 @@ fn preparation(
     };
     let runs_now = || state.is_authenticated && !state.is_peer() && state.transaction.is_none();
     let destination = match work {
-        Some(Work::Flush(_)) => Destination::SaveFlush,
         Some(Work::Proposal(_)) => Destination::MetadataLog,
         Some(Work::Attempt) => Destination::Block,
         Some(Work::Broadcast) => Destination::Elsewhere(Way::Broadcast),

@@ -62,9 +62,6 @@ pub(super) fn serve(
             route(request, state, replies.pending(), continuation.work(), env.view, tried);
         // Execute or forward.
         result = destination.and_then(|destination| match *tried.insert(destination) {
-            Destination::SaveFlush => {
-                propose::save_flush(request, state, replies, continuation, env)
-            }
             Destination::MetadataLog => propose::change(request, state, continuation, env),
             Destination::Block => blocking::run(request, state, replies, continuation, env),
             Destination::KeyList => KeyLister { request, state, replies, continuation, env }.run(),
@@ -79,7 +76,5 @@ pub(super) fn serve(
     }
 
     // Finish: a wait follows its policy in `session::wait`, and any other `Stop` is the reply.
-    let is_resumed = tried == Some(Destination::SaveFlush);
-    Finisher { request, state, replies, continuation, order, env, start, is_resumed }
-        .finish(result, wait);
+    Finisher { request, state, replies, continuation, order, env, start }.finish(result, wait);
 }

@@ -8,8 +8,6 @@ use crate::connection::ReplyMode;
 use crate::connection::transaction::LocalCommands;
 use crate::cross_slot::Submitted;
 use crate::memcache::listing::Listing;
-use crate::snapshot::flushes::FlushWait;
-use crate::state::unsaved::FlushedSet;
 
 #[derive(Debug)]
 pub(crate) enum Work {
@@ -22,8 +20,6 @@ pub(crate) enum Work {
     Transaction(LocalCommands, ReplyMode),
     /// The metadata log carries out the command.
     Proposal(Option<Box<Proposal>>),
-    /// The request has flushed, and its reply waits until that is saved.
-    Flush(Box<FlushSave>),
     /// A peer's request goes on in the coordinator.
     CrossSlot(Submitted),
     /// A memcached client gets a list of all keys, or with `None` their number.
@@ -33,15 +29,6 @@ pub(crate) enum Work {
 /// The work of a connection's next request, if any, and the reply to that work.
 #[derive(Debug, Default)]
 pub(crate) struct Continuation(Option<Box<(Work, Option<Vec<u8>>)>>);
-
-/// How far a flush has been saved.
-#[derive(Debug)]
-pub(crate) enum FlushSave {
-    /// Its reply has yet to arrive.
-    Due(FlushedSet),
-    File(FlushWait),
-    Backup(Option<Box<Proposal>>),
-}
 
 impl Continuation {
     /// Starts `work`. Without a `reply`, it waits for the connection's next reply.

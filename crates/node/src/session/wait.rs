@@ -25,7 +25,7 @@ pub(crate) enum Wait {
     Blocked,
     /// The previous request was a `WAIT`, which has not ended.
     Acknowledgments,
-    /// The metadata log has yet to carry out the request, or its flush is not saved yet.
+    /// The metadata log has yet to carry out the request.
     Proposal,
     /// The node does not know the stored users yet.
     Users,
@@ -55,6 +55,8 @@ pub(crate) enum Wait {
     Replicas,
     /// Replication is behind. That is no fault, so the write waits much longer.
     ReplicationLog,
+    /// The write log is behind. If that lasts, the write is refused instead.
+    WriteLog,
 }
 
 /// The event after which a waiting request is tried again.
@@ -135,9 +137,11 @@ impl Wait {
             Self::SpareMemory => event(Wake::Tick, Timer::Runs),
             Self::Blocked => event(Wake::Broker, Timer::Stops),
             Self::Acknowledgments => event(Wake::Tick, Timer::Stops),
-            Self::Proposal | Self::FullHome | Self::WokenClient | Self::RedirectTarget => {
-                retry(Timeout::Never)
-            }
+            Self::Proposal
+            | Self::FullHome
+            | Self::WokenClient
+            | Self::RedirectTarget
+            | Self::WriteLog => retry(Timeout::Never),
             Self::Users | Self::Restore | Self::MapChange => retry(Timeout::Election),
             Self::Congestion => Policy { keeps_turn: false, ..retry(Timeout::Election) },
             Self::Move | Self::OlderRequest | Self::Primary | Self::KeyLock => {

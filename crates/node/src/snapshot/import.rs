@@ -242,7 +242,7 @@ impl<'a> Import<'a> {
 }
 
 /// Returns the time that a clock would show now if it showed `clock_ms` at the wall time `wall_ms`.
-pub(super) fn saved_clock_ms(clock_ms: u64, wall_ms: u64, node: &NodeState, now: Now) -> u64 {
+pub(crate) fn saved_clock_ms(clock_ms: u64, wall_ms: u64, node: &NodeState, now: Now) -> u64 {
     // A wall clock that has been set back must not prolong any TTL.
     clock_ms.saturating_add(node.clock.earliest_wall_ms(now).saturating_sub(wall_ms))
 }

@@ -180,7 +180,7 @@ impl<R: Read> Load<R> {
 }
 
 /// Loads a transition. The time of an intent moves to this node's clock, as the deadlines do.
-fn load_transition(saved: SavedTransition, shards: &Shards, node: &NodeState, now: Now) {
+pub(crate) fn load_transition(saved: SavedTransition, shards: &Shards, node: &NodeState, now: Now) {
     let SavedTransition { slot, clock_ms, wall_ms, mut transition } = saved;
     if let Transition::Prepare { id, intent } = &mut transition {
         if id.pop_epoch.is_some() {
@@ -258,7 +258,7 @@ fn load_page(
             (counts.dropped, counts.is_dropping) = (counts.dropped + 1, true);
             node.budget.count_left_out(1);
         } else if idx % HINT_INTERVAL == 0 && slot == page.header.slot {
-            shard.store_mut().reserve(namespace, key.at, page.header.slot_entry_count);
+            shard.reserve(namespace, key.at, page.header.slot_entry_count);
         }
     }
     counts.tally += import.tally;

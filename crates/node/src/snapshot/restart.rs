@@ -1,8 +1,9 @@
-//! Decides what a restarted node does about its snapshots.
+//! Decides what a restarted node does about its snapshots and write logs.
 //!
 //! ```text
 //! lost slot ──this node's turn──▶ Load ──loaded──▶ Restore
-//!                                   └───failed───▶ Forfeit ──▶ another node's turn, or a reset
+//!                                   ├───failed───▶ Forfeit ──▶ another node's turn, or a reset
+//!                                   └─only a log─▶ Defer ────▶ the others' turn, then this one's
 //! retained slot ──no lost slot waits──▶ Load ──loaded or failed──▶ AdoptRetained ──▶ resync
 //! ```
 //!
@@ -14,10 +15,12 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::write_logs::LogChange;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 
 use super::load::{LoadRequest, Purpose};
+use crate::state::NodeState;
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -37,10 +40,7 @@ pub enum RestartStep {
 #[must_use]
 pub fn is_last_snapshot(map: &Map, request: &LoadRequest) -> bool {
     let may_have_saved = |member: &Member| {
-        let has_returned = map.node(member.node).is_some_and(|record| record.is_alive);
-        *member != request.saved
-            && map.saves_snapshots(member.node)
-            && (has_returned || map.may_return(member.node))
+        *member != request.saved && (map.has_returned(*member) || map.may_return(member.node))
     };
     request.purpose == Purpose::Restore
         && request.slots.iter().any(|slot| !map.slot(slot).isr.iter().any(may_have_saved))
@@ -52,6 +52,10 @@ pub struct WarmRestart {
     is_saving: bool,
     tried: SlotSet,
     loaded: SlotSet,
+    /// The sync point that follows the last load.
+    loaded_point: u64,
+    /// The predecessor that has left only a write log.
+    deferred: Option<Member>,
     has_tried_retained: bool,
 }
 
@@ -63,18 +67,33 @@ impl WarmRestart {
             is_saving,
             tried: SlotSet::default(),
             loaded: SlotSet::default(),
+            loaded_point: 0,
+            deferred: None,
             has_tried_retained: false,
         }
     }
 
     /// Records the result of a load.
-    pub fn loaded(&mut self, slots: &SlotSet) {
+    pub fn loaded(&mut self, slots: &SlotSet, node: &NodeState) {
         self.loaded.extend(slots);
+        self.loaded_point = node.write_log.request_sync();
     }
 
-    /// Returns the next step, given the view that the shards have applied. A load waits until
-    /// `clock` is confirmed, because one that is ahead would expire entries.
-    pub fn poll(&mut self, View { map, me, .. }: &View, clock: &NodeClock) -> RestartStep {
+    /// Returns whether the slots of `request` may be loaded from a write log now, for lack of a
+    /// snapshot. Otherwise the request comes again unless another node has better files.
+    pub fn may_replay(&mut self, request: &LoadRequest, map: &Map) -> bool {
+        if map.write_log(request.saved).is_some_and(|record| record.is_deferred) {
+            return true;
+        }
+        self.deferred = Some(request.saved);
+        self.tried = self.tried.iter().filter(|slot| !request.slots.contains(*slot)).collect();
+        false
+    }
+
+    /// Returns the next step, given the view that the shards have applied. A load waits until the
+    /// node's clock is confirmed, because one that is ahead would expire entries.
+    pub fn poll(&mut self, view: &View, node: &NodeState) -> RestartStep {
+        let (View { map, me, .. }, clock) = (view, &*node.clock);
         let propose = |change| RestartStep::Propose(Command::Snapshot { by: *me, change });
         // The snapshot must stay valid for the previous release, in case this process has to exit.
         if map.needs_upgrade() {
@@ -82,6 +101,12 @@ impl WarmRestart {
         }
         if map.saves_snapshots(me.node) != self.is_saving {
             return propose(SnapshotChange::Set { is_saving: self.is_saving });
+        }
+        if let Some(saved) = self.deferred
+            && map.write_log(saved).is_some_and(|record| !record.is_deferred)
+        {
+            let change = LogChange::Defer { saved };
+            return RestartStep::Propose(Command::WriteLog { by: *me, change });
         }
         let is_predecessor = |member: &Member| member.node == me.node && member != me;
         let configs = || map.configs().map(|(config, _)| config);
@@ -92,7 +117,12 @@ impl WarmRestart {
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
         let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();
+        // The restore makes the old files obsolete, so this member's own log must have the entries.
+        let is_logged = node.write_log.is_safe(self.loaded_point, view);
         if !loaded.is_empty() {
+            if !is_logged {
+                return RestartStep::Wait;
+            }
             return propose(SnapshotChange::Restore {
                 batch: Batch { slots: loaded, as_of: map.idx },
                 saved,
@@ -105,7 +135,7 @@ impl WarmRestart {
                 saved,
             });
         }
-        if !clock.is_confirmed() {
+        if !clock.is_confirmed() || !is_logged {
             return RestartStep::Wait;
         }
         self.tried.extend(&slots);

@@ -4,8 +4,7 @@
 //! different disks. A restore is due once every slot has been reset since the last backup, or in a
 //! new cluster. It falls to the node with the newest file, and to the next if that file is removed.
 //! A backup is also due once the node that wrote the last one has been removed.
-//! A node does not wait for its turn after a load, or after a deletion of many keys that no
-//! [flush file](super::flushes) saves.
+//! A node that restores backups does not wait for its turn after a flush.
 
 #[cfg(test)]
 mod tests;

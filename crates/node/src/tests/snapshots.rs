@@ -1,6 +1,7 @@
 //! Saving, loading and exporting the entries of a standalone node.
 
 mod cuts;
+mod write_log;
 
 use std::sync::Arc;
 
@@ -88,10 +89,10 @@ impl World {
         commit(map, Command::Register { name: NodeName::new("a").unwrap(), after, announced });
         let mut restart = WarmRestart::new(true);
         loop {
-            match restart.poll(&view_of(map), &Default::default()) {
+            match restart.poll(&view_of(map), &self.node) {
                 RestartStep::Propose(command) => commit(map, command),
                 RestartStep::Load(request) => {
-                    restart.loaded(&self.load(file, &request, map).unwrap_or_default());
+                    restart.loaded(&self.load(file, &request, map).unwrap_or_default(), &self.node);
                 }
                 RestartStep::Wait => panic!("there is no other node to wait for"),
                 RestartStep::Done => break,
@@ -312,8 +313,8 @@ fn slot_is_read_as_of_one_moment_whatever_changes() {
     check_random_changes(|world, between| world.export_with(between));
 }
 
-/// Checks that `export` returns the state at its start, although it calls its second argument.
-fn check_random_changes(export: impl Fn(&mut World, &mut dyn FnMut(&mut World)) -> Vec<Vec<u8>>) {
+/// Runs 20 random writes. The higher `boldness` is, the more of them replace a whole value.
+fn change_randomly(world: &mut World, prng: &mut Prng, boldness: u64) {
     // `@` is an element that may exist, and `#` is a number.
     const EDITS: &str = "HSET {t}h @ w; HDEL {t}h @; HEXPIRE {t}h 9 FIELDS 1 @; SADD {t}set @; \
         SREM {t}set @; SPOP {t}set 3; ZINCRBY {t}z # @; ZPOPMIN {t}z; LPUSH {t}l a b; RPUSH {t}l c; \
@@ -326,27 +327,30 @@ fn check_random_changes(export: impl Fn(&mut World, &mut dyn FnMut(&mut World)) 
     const DRASTIC: &str = "LSET {t}l # x; LINSERT {t}l BEFORE @ x; LREM {t}l 0 @; LTRIM {t}l 9 #; \
         XTRIM {t}x MAXLEN #; DEL {t}z; SET {t}h v; RENAME {t}set {t}l; SET {t}bits 0; \
         EVAL \"redis.call('LPOP',KEYS[1],40) redis.call('SETBIT',KEYS[2],2e9,1)\" 2 {t}l {t}bits";
-    let reads =
-        (0..400).fold(READS.to_owned(), |all, it| format!("{all}; GET {{t}}k{it}; TTL {{t}}k{it}"));
+    for _ in 0..20 {
+        let edits = if prng.below(200) < boldness { DRASTIC } else { EDITS };
+        let edits = Vec::from_iter(edits.split("; "));
+        let edit = edits[usize::try_from(prng.below(edits.len() as u64)).unwrap()];
+        let number = prng.below(400);
+        let edit = edit.replace('@', &format!("{number:01000}")).replace('#', &number.to_string());
+        world.run_batch(format!("{edit}\r\n").as_bytes());
+    }
+}
+
+/// Returns commands that read all that `change_randomly` writes.
+fn reads_of_changes() -> String {
+    (0..400).fold(READS.to_owned(), |all, it| format!("{all}; GET {{t}}k{it}; TTL {{t}}k{it}"))
+}
+
+/// Checks that `export` returns the state at its start, although it calls its second argument.
+fn check_random_changes(export: impl Fn(&mut World, &mut dyn FnMut(&mut World)) -> Vec<Vec<u8>>) {
+    let reads = reads_of_changes();
     for seed in 0..24 {
         let (mut old, mut new, mut prng) =
             (World::with_every_type(300, 1000), World::resp(), Prng::new(seed));
         (0..300).for_each(|idx| drop(old.replies(&format!("SET {{t}}k{idx} {:01000}", idx + 1))));
         let expected = old.replies(&reads);
-        let pages = export(&mut old, &mut |world| {
-            for _ in 0..20 {
-                let edits = Vec::from_iter(
-                    if prng.below(200) < seed { DRASTIC } else { EDITS }.split("; "),
-                );
-                let (edit, number) = (
-                    edits[usize::try_from(prng.below(edits.len() as u64)).unwrap()],
-                    prng.below(400),
-                );
-                let edit =
-                    edit.replace('@', &format!("{number:01000}")).replace('#', &number.to_string());
-                world.run_batch(format!("{edit}\r\n").as_bytes());
-            }
-        });
+        let pages = export(&mut old, &mut |world| change_randomly(world, &mut prng, seed));
         assert!(
             pages.len() > 10 && pages.iter().all(|it| !Page::parse(it).unwrap().is_withdrawal())
         );

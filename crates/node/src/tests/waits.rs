@@ -2,7 +2,6 @@
 
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::flushes::{FlushChange, Links};
 use ringhold_shard::testing::view_of;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Duration, Instant};
@@ -24,19 +23,6 @@ impl Client {
         let mut fixture = Fixture::new();
         fixture.world.now = now();
         Self(fixture)
-    }
-
-    /// Like [`Self::new`], on a node that restores its backups.
-    fn saving() -> Self {
-        let mut client = Self::new();
-        client.apply(Command::EnableVersion5);
-        client.node().process.unsaved.set_saved_entries(true);
-        client
-    }
-
-    fn link(&mut self, count: u16) {
-        let links = Links::new((0..count).map(NamespaceId), &self.0.map);
-        self.apply(Command::Flush { by: FIRST_MEMBER, change: FlushChange::Link { links } });
     }
 
     /// Lets `delay_ms` pass, and runs a batch with `lines`. Returns the wait and the output.
@@ -71,12 +57,6 @@ impl Client {
         let rules = NamespaceRules { is_frozen, ..NamespaceRules::default() };
         let namespaces = [(NamespaceId::DEFAULT, rules)].into();
         self.node().namespaces.set_rules(Rules { namespaces, ..Rules::default() });
-    }
-
-    fn apply(&mut self, command: Command) {
-        self.0.map.apply(MapIdx(self.0.map.idx.0 + 1), 1, &[command]);
-        self.0.publish();
-        self.node().latest_view.set(view_of(&self.0.map, FIRST_MEMBER));
     }
 
     fn route_as(&self, me: Member) {
@@ -135,53 +115,6 @@ fn cluster_client_gets_clusterdown_for_a_lost_slot() {
     client.0.world.one.0.state.is_cluster_view = true;
     assert_eq!(client.run(0, "GET k"), (None, "-CLUSTERDOWN Hash slot not served\r\n".into()));
     assert!(client.run(0, "CLUSTER INFO").1.contains("cluster_state:fail"));
-}
-
-#[test]
-fn no_flush_is_saved_before_the_link_of_a_moved_key() {
-    for lines in ["MOVE k 1", "COPY k k DB 1", "SWAPDB 0 1", "MULTI; MOVE k 1; EXEC"] {
-        let mut client = Client::saving();
-        assert_eq!(client.run(0, lines).0, Some(Wait::MapChange), "{lines}");
-        client.link(2);
-        assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{lines}");
-    }
-    // Only the primary knows what it has moved while it was alone.
-    let mut client = Client::saving();
-    client.node().process.unsaved.note_link([0, 1].map(NamespaceId), &client.0.map);
-    assert_eq!(client.run(0, "GET k").0, None);
-    client.0.request(1, &encode_args(&[b"FLUSHDB"]));
-    let Fixture { peers, waiting, .. } = &mut client.0;
-    let wait = peers.session(waiting[0]).unwrap().wait;
-    assert_eq!(wait.map(|it| it.reason), Some(Wait::MapChange));
-}
-
-#[cfg(feature = "scripts")]
-#[test]
-fn script_moves_no_key_before_the_map_has_the_link() {
-    for (script, is_link) in [
-        (r#""redis.call('move', KEYS[1], 1)" 1 k"#, true),
-        (r#""redis.call([[COPY]], KEYS[1], 'c', 'DB', 1)" 1 k"#, true),
-        (r#""redis.call(unpack(ARGV))" 0 MOVE k 1"#, true),
-        (r#""redis.call('SWAPDB', 0, 1)" 0"#, true),
-        (r#""redis.call('LMOVE', 'a', 'b', 'LEFT', 'LEFT') -- move it" 0"#, false),
-        (r#""redis.call('COPY', 'a', 'b')" 0"#, false),
-        (r#""redis.call('SET', KEYS[1], ARGV[1])" 1 action move"#, false),
-    ] {
-        let mut client = Client::saving();
-        let (wait, _) = client.run(0, &format!("EVAL {script}"));
-        assert_eq!(wait == Some(Wait::MapChange), is_link, "{script}");
-        client.link(16);
-        assert_ne!(client.run(0, "").0, Some(Wait::MapChange), "{script}");
-    }
-
-    let script = b"redis.call('set', KEYS[1], 1) redis.call('mo' .. 've', KEYS[1], 1)";
-    let (mut client, request) = (Client::saving(), encode_args(&[b"EVAL", script, b"1", b"k"]));
-    let counts = |it: &Client| [0, 1].map(|id| it.0.shards.read(0).entries(NamespaceId(id)));
-    client.0.request(1, &request);
-    assert_eq!(counts(&client), [0, 0]);
-    client.link(2);
-    client.0.request(2, &request);
-    assert_eq!(counts(&client), [0, 1]);
 }
 
 #[test]

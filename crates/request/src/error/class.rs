@@ -43,6 +43,7 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("ERR there are ", 507, "too-many-namespaces"),
     ("WRONGTYPE ", 409, "wrong-type"),
     ("OOM ", 507, "no-room"),
+    ("MISCONF ", 507, "no-room"),
     ("INDOUBT ", 504, "in-doubt"),
     ("IDREFUSED ", 503, ID_REFUSED),
     ("IDREUSED ", 422, "idempotency-key-reused"),
@@ -81,7 +82,8 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
 ];
 
 /// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 19] = [
+const ROUTING_ERRORS: [&str; 20] = [
+    "MISCONF Errors writing",
     "TRYAGAIN_ALONE ",
     "LOADING_ALONE ",
     "CLUSTERDOWN_ALONE ",

@@ -25,7 +25,7 @@ use ringhold_types::memory::ProcessMemory as _;
 use super::StartError;
 use ringhold_control::backups::{self, OnFailure};
 use ringhold_control::local_dispatch::LocalDispatcher;
-use ringhold_control::persistence::{Loader, SnapshotDir};
+use ringhold_control::persistence::{Loader, LogThread, SnapshotDir};
 use ringhold_control::plane::ControlPlane;
 use ringhold_host::clock::{Clock, boot_time, thread_cpu_nanos};
 use ringhold_host::memory;
@@ -44,7 +44,7 @@ use ringhold_server::peer::apply_queues::ApplyQueues;
 use ringhold_server::peer::mailbox::{Mail, Mailbox};
 use ringhold_server::peer::outbox::SharedOutbox;
 use ringhold_server::process;
-use ringhold_server::settings::{ListenAddress, MemorySource, Settings};
+use ringhold_server::settings::{ListenAddress, MemorySource, Settings, WriteLog};
 use ringhold_server::shards::Shards;
 use ringhold_server::shared::{AfterSave, Shared};
 use ringhold_server::status::MemberStatus;
@@ -75,6 +75,7 @@ pub(super) struct Instance {
     /// `None` until the node is a member.
     cluster: Option<Cluster>,
     loader: Option<Loader>,
+    log_thread: Option<LogThread>,
     snapshot_dir: Option<SnapshotDir>,
     pub(super) shared: Arc<Shared>,
     pub(super) local: Arc<LocalDispatcher>,
@@ -139,7 +140,7 @@ impl Instance {
             true => PeerListener::closed(),
             false => PeerListener::bind(&settings.peer).map_err(StartError::Peer)?,
         };
-        let will_load = settings.restores_backup || has_snapshot(settings);
+        let will_load = settings.restores_backup || has_entries(settings);
         let start = if will_load { Start::Loading } else { Start::Empty };
         let waiting_room = WaitingRoom::new(&bound, settings, start, context.tls.map(Arc::as_ref));
         let entry = Startup::prepare(settings, listener, context, patience, waiting_room)
@@ -164,6 +165,12 @@ impl Instance {
             Ok(Entered::Member(cluster)) => {
                 node.cluster = Some(cluster);
                 node.snapshot_dir = settings.snapshot_dir.clone().map(SnapshotDir);
+                if let Some(dir) = &node.snapshot_dir
+                    && settings.write_log != WriteLog::Off
+                {
+                    let thread = LogThread::start(&shared, dir.clone());
+                    node.log_thread = Some(thread.map_err(StartError::System)?);
+                }
                 node.loader = Loader::start(&shared, node.snapshot_dir.clone())
                     .map_err(StartError::System)?;
                 return Ok(Ok(node));
@@ -189,6 +196,7 @@ impl Instance {
             peer,
             cluster: None,
             loader: None,
+            log_thread: None,
             snapshot_dir: None,
             shared: Arc::clone(shared),
             local: control.local(),
@@ -281,6 +289,7 @@ impl Instance {
         self.loader = None;
         cluster::announce_departure(&self.shared);
         self.cluster = None;
+        self.log_thread = None;
         self.snapshot_dir
             .as_ref()
             .map_or(Ok(()), |dir| backups::save(&self.shared, dir, on_failure))
@@ -378,9 +387,12 @@ pub(super) fn shared(settings: &Settings, node: NodeState) -> Shared {
     let shard_count = shards.count();
     shards.outbox.broker = Arc::clone(&node.broker);
     node.loading.set_held(settings.holds_clients);
+    if settings.snapshot_dir.is_some() && !settings.is_preloading {
+        node.write_log.turn_on(settings.write_log);
+    }
     node.loading.set_may_restore(settings.restores_backup);
     node.process.writes_backups.store(settings.backup_dir.is_some(), Ordering::Relaxed);
-    if has_snapshot(settings) {
+    if has_entries(settings) {
         node.loading.expect_snapshot();
     }
     Shared {
@@ -410,8 +422,8 @@ pub(super) fn shared(settings: &Settings, node: NodeState) -> Shared {
     }
 }
 
-fn has_snapshot(settings: &Settings) -> bool {
-    settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_snapshot())
+fn has_entries(settings: &Settings) -> bool {
+    settings.snapshot_dir.clone().is_some_and(|path| SnapshotDir(path).has_entries())
 }
 
 /// Returns the peers that the node's snapshot names.

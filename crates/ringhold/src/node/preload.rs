@@ -2,10 +2,12 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_node::dispatch::READ_LEN;
+use ringhold_server::shared::Shared;
 use ringhold_types::id::NamespaceId;
 
 use super::Node;
@@ -51,15 +53,22 @@ impl Node {
             runtime.block_on(async { while session.advance().await {} });
             stream.write_all(&session.take().into_bytes(usize::MAX).unwrap_or_default())?;
         }
-        if local.shared.config.restores_backup {
-            local.shared.node.process.unsaved.set_preloaded(true);
-            local.shared.node.process.unsaved.note_load();
-        }
+        local.shared.node.process.is_backup_due.store(true, Relaxed);
         Ok(())
     }
 
-    /// Ends the wait of the clients.
+    /// Ends the wait of the clients, once the write log has what was preloaded.
     pub fn admit_clients(&self) {
-        self.supervisor.local.shared().node.loading.set_held(false);
+        let Shared { node, config, .. } = &*self.supervisor.local.shared();
+        if config.is_preloading && config.snapshot_dir.is_some() {
+            node.write_log.turn_on(config.write_log);
+            // While the disk fails, clients may read.
+            while node.latest_view.get().is_some_and(|view| !node.write_log.is_safe(0, &view))
+                && !node.write_log.summary().is_stalled
+            {
+                std::thread::park_timeout(POLL_PERIOD);
+            }
+        }
+        node.loading.set_held(false);
     }
 }

@@ -1,7 +1,7 @@
 //! Replaces a node's [`Instance`] with an empty one when it must enter a cluster again.
 //!
-//! That happens when the cluster has declared the node dead, or when its cluster merges into
-//! another. The new instance has the same addresses, and in-process clients follow it.
+//! That happens when the cluster has declared the node dead, or when another cluster recalls a
+//! node that is unused. The new instance has the same addresses, and in-process clients follow it.
 
 use std::io;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use ringhold_membership::Rejoin;
 use ringhold_node::auth::LocalUsers;
 
+use super::StartError;
 use super::instance::Instance;
-use super::{StartError, merge};
 use ringhold_control::local_dispatch::LocalDispatcher;
 use ringhold_server::cluster::{ClusterError, StartContext};
 use ringhold_server::peer::security::PeerSecurity;
@@ -86,16 +86,13 @@ impl Supervisor {
                 return old.status.stop();
             };
             instance.retire();
-            let lost_count = log_rejoin(&rejoin, &old);
-            if lost_count > 0 {
-                ringhold_control::backups::save_discarded(&old);
-            }
+            log_rejoin(&rejoin);
             let started = self.restart(&rejoin, &old.node.users.local());
             let mut slot = self.instance.lock();
             match started {
                 _ if self.local.is_final() => return old.status.stop(),
                 Ok(instance) => {
-                    instance.shared.status.count_rejoin(&old.status, lost_count);
+                    instance.shared.status.count_rejoin(&old.status);
                     self.local.dispatcher.store(Arc::clone(&instance.local));
                     *slot = Some(instance);
                     old.status.stop();
@@ -105,19 +102,6 @@ impl Supervisor {
                     return old.status.end(final_reason(error));
                 }
             }
-            drop(slot);
-            if matches!(rejoin, Rejoin::Merge { .. })
-                && let Err(error) =
-                    merge::invalidate(&old, &self.local.dispatcher.load_full(), &|| {
-                        self.local.is_final()
-                    })
-            {
-                tracing::error!(
-                    "the dropped keys may have older values again ({error}): flush the cache if \
-                     that matters"
-                );
-            }
-            self.local.shared().node.loading.set_held(false);
         }
     }
 
@@ -131,33 +115,21 @@ impl Supervisor {
             rejoin: Some(rejoin.clone()),
             is_canceled: &is_canceled,
         };
-        // After a merge, the node's clients must not read the values that they have overwritten.
-        let holds_clients = rejoin.abandoned().is_some();
-        Instance::start(&Settings { holds_clients, ..self.config.clone() }, users, context)
+        let settings =
+            Settings { holds_clients: false, is_preloading: false, ..self.config.clone() };
+        Instance::start(&settings, users, context)
     }
 }
 
-/// Logs why the node rejoins. Returns the number of entries that are lost for good.
-fn log_rejoin(rejoin: &Rejoin, old: &Shared) -> u64 {
-    let Rejoin::Merge { peers, .. } = rejoin else {
+fn log_rejoin(rejoin: &Rejoin) {
+    if let Rejoin::Recalled { peers, .. } = rejoin {
+        tracing::info!("this unused node leaves its cluster for the one at {}", peers.join(", "));
+    } else {
         tracing::warn!(
             "the cluster declared this node dead while it was unreachable: dropping all entries \
              and rejoining"
         );
-        return 0;
-    };
-    let entries = |idx| old.shards.read(idx).store().stats().entries;
-    let (count, peers) = ((0..old.shards.count()).map(entries).sum(), peers.join(", "));
-    if count == 0 {
-        tracing::info!("this empty node leaves its cluster for the one at {peers}");
-    } else {
-        tracing::error!(
-            lost_entries = count,
-            "two clusters were formed by accident: this node drops its {count} entries and joins \
-             the one at {peers}; --bootstrap-expect prevents such splits"
-        );
     }
-    count
 }
 
 /// Converts the error of a rejoin into the reason why the membership has ended.

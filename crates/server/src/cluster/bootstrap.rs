@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use listener::BootstrapListener;
-use ringhold_membership::discovery::{Discovery, DiscoveryParams, Obstacle, Outcome, Policy, Step};
+use ringhold_membership::discovery::{Discovery, DiscoveryParams, Obstacle, Outcome, Step};
 use ringhold_membership::survey::Finding;
 pub use waiting_room::{Start, WaitingRoom};
 
@@ -23,7 +23,7 @@ use crate::status::MembershipEnd;
 use crate::status::OtherVersion;
 use ringhold_host::clock::boot_time;
 
-/// Interval between polls. The wait for a recall is only a few times as long.
+/// Interval between polls.
 const POLL_PERIOD: Duration = Duration::from_millis(5);
 /// Interval between polls while a survey runs. Its end wakes the thread.
 const POLL_PERIOD_SURVEYING: Duration = Duration::from_millis(50);
@@ -85,16 +85,13 @@ pub(super) fn discover(
     mut waiting_room: WaitingRoom<'_>,
 ) -> Result<Outcome, ClusterError> {
     let (nonce, seeds, has_log) = (params.nonce, params.seeds.clone(), params.log.is_some());
-    let policy = params.policy;
+    let is_used = params.joined.is_some();
     let mut listener =
         BootstrapListener::open(listener, context.security).map_err(ClusterError::System)?;
     let surveyor = Surveyor::new(Arc::clone(context.security), listener.waker());
     let mut discovery = Discovery::new(boot_time(), params);
     let (mut unreachable, mut poll_period) = (None, POLL_PERIOD);
     loop {
-        if listener.has_connections() {
-            discovery.on_open_connection(boot_time());
-        }
         match discovery.poll(boot_time()) {
             Step::Wait => {}
             Step::Survey(survey) => {
@@ -102,8 +99,8 @@ pub(super) fn discover(
                 poll_period = POLL_PERIOD_SURVEYING;
             }
             Step::Done(outcome) => {
-                if let (Outcome::Alone, Some(tried), false) = (&outcome, &unreachable, has_log) {
-                    log_bootstrap(policy, tried);
+                if matches!(outcome, Outcome::Alone) && unreachable.is_some() && !has_log {
+                    tracing::info!("all expected nodes are up and unused: bootstrapping a cluster");
                 }
                 return Ok(outcome);
             }
@@ -122,15 +119,20 @@ pub(super) fn discover(
             }
             unreachable = Some(tried);
         }
-        let describe = |tried: &Unreachable| describe(discovery.obstacle(), tried);
+        let reason = || describe(discovery.obstacle(), unreachable.as_ref(), is_used);
         let is_final = matches!(discovery.obstacle(), Obstacle::Outdated { .. });
-        if is_final || !patience.keeps_waiting(|| unreachable.as_ref().map(describe)) {
+        if is_final || !patience.keeps_waiting(reason) {
             return Err(match discovery.obstacle() {
                 Obstacle::SilentPeers { addresses } => cut_off(addresses),
                 Obstacle::Outdated { node } => {
                     ClusterError::Ended(MembershipEnd::outdated(node).into())
                 }
-                Obstacle::NoCluster | Obstacle::TooFewNodes { .. } => ClusterError::Unreachable(
+                Obstacle::OtherCluster => ClusterError::OtherCluster,
+                Obstacle::NoCluster
+                | Obstacle::TooFewNodes { .. }
+                | Obstacle::SilentSeed { .. }
+                | Obstacle::UsedNode { .. }
+                | Obstacle::NoSeeds => ClusterError::Unreachable(
                     unreachable.unwrap_or(Unreachable { tried: Vec::new() }),
                 ),
             });
@@ -142,30 +144,36 @@ fn cut_off(addresses: &[Arc<str>]) -> ClusterError {
     ClusterError::CutOff { peers: addresses.iter().map(ToString::to_string).collect() }
 }
 
-fn describe(obstacle: &Obstacle, tried: &Unreachable) -> String {
-    match obstacle {
-        Obstacle::NoCluster => tried.to_string(),
+/// Describes what the node waits for. Returns `None` while its first survey runs.
+fn describe(obstacle: &Obstacle, tried: Option<&Unreachable>, is_used: bool) -> Option<String> {
+    Some(match obstacle {
+        Obstacle::NoCluster if is_used => format!(
+            "cannot reach any cluster member ({}): start the other nodes or, if that cluster is \
+             gone for good, start this node once with --fresh",
+            tried?.list()
+        ),
+        Obstacle::NoCluster => tried?.to_string(),
         Obstacle::SilentPeers { addresses } => cut_off(addresses).to_string(),
         Obstacle::Outdated { node } => MembershipEnd::outdated(node).to_string(),
+        Obstacle::OtherCluster => ClusterError::OtherCluster.to_string(),
         Obstacle::TooFewNodes { present, expected } => format!(
             "bootstrap-expect: {present} of {expected} nodes are up ({}): start the others, or \
              check that --join leads to them",
-            tried.list()
+            tried?.list()
         ),
-    }
-}
-
-/// Logs that the node bootstraps although it has seeds. Without an expected size, an existing
-/// cluster may merely be out of reach.
-fn log_bootstrap(policy: Policy, tried: &Unreachable) {
-    if let Policy::Bootstrap { expected: expected @ 2.. } = policy {
-        return tracing::info!("{expected} nodes are up and none has a cluster: bootstrapping one");
-    }
-    tracing::warn!(
-        "found no cluster ({}), so this node bootstraps one; if another exists, the two will merge \
-         and one loses its entries: --bootstrap-expect prevents that",
-        tried.list()
-    );
+        Obstacle::SilentSeed { seed } => format!(
+            "join: a new cluster needs every node, and none answers at {seed} ({}): start that \
+             node, or correct --join",
+            tried?.list()
+        ),
+        Obstacle::UsedNode { name } => format!(
+            "node {name} has been in a cluster, so no new one is created: start that cluster's \
+             other nodes or, if it is gone for good, start {name} once with --fresh"
+        ),
+        Obstacle::NoSeeds => "this node has been in a cluster, and waits for a member to contact \
+             it: pass one to --join or, if that cluster is gone for good, start once with --fresh"
+            .to_owned(),
+    })
 }
 
 /// Returns whether no seed has a cluster and one has another secret or protocol version, which
@@ -183,7 +191,7 @@ fn is_misconfigured(reports: &[Report], seeds: &[Arc<str>]) -> bool {
 }
 
 /// Returns whether the kernel still has connections of an earlier process on the peer port. That
-/// process had peers, which may be too busy to recall this one at once. Call this before binding.
+/// process had peers, which will recall this one. Call this before binding.
 pub(crate) fn has_lingering_connections(peer: SocketAddr) -> bool {
     use socket2::{Domain, Socket, Type};
 

@@ -8,8 +8,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use ringhold_cluster::map::ClusterId;
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
 use ringhold_membership::Write;
+use ringhold_membership::discovery::Joined;
 
 use ringhold_host::directory::sync_directory;
 
@@ -18,8 +20,8 @@ const LOG: &str = "meta";
 const LOG_ASIDE: &str = "meta.aside";
 /// The temporary file that is renamed to replace the log.
 const LOG_NEW: &str = "meta.new";
-/// An empty file that shows that the node has joined a cluster. Only voters and learners have a log
-/// to show that.
+/// The file with the id of the cluster that the node has joined, as 32 hexadecimal digits and a
+/// line feed. Only voters and learners have a log to show that. 0.4.0 leaves the file empty.
 const JOINED: &str = "joined";
 /// The files by which a data directory ties its node to a cluster.
 pub const MEMBERSHIP_FILES: [&str; 2] = [LOG, JOINED];
@@ -113,9 +115,9 @@ impl DataDir {
         Ok((Self { path: path.to_owned(), folder }, found))
     }
 
-    /// Returns whether the directory's node has ever joined a cluster.
-    pub(crate) fn has_joined(&self) -> bool {
-        self.path.join(JOINED).exists()
+    /// Returns the record that the directory's node has joined a cluster, if it ever has.
+    pub(crate) fn joined(&self) -> Option<Joined> {
+        self.path.join(JOINED).exists().then(|| Joined { cluster: joined_cluster(&self.path) })
     }
 
     /// Renames the log to `meta.aside`, replacing any earlier such file, so that the node starts
@@ -205,14 +207,26 @@ fn make_private(path: &Path) {
     }
 }
 
-/// Records in the data directory at `path` that its node has joined a cluster.
-pub(super) fn mark_joined(path: &Path) {
-    if let Err(error) =
-        create_private(&path.join(JOINED)).and_then(|_| sync_directory(&File::open(path)?))
-    {
+/// Returns the cluster that the data directory at `path` names. A torn write names none.
+fn joined_cluster(path: &Path) -> Option<ClusterId> {
+    let text = std::fs::read_to_string(path.join(JOINED)).ok()?;
+    u128::from_str_radix(text.strip_suffix('\n')?, 16).ok().map(ClusterId)
+}
+
+/// Records in the data directory at `path` that its node belongs to `cluster`.
+pub(super) fn mark_joined(path: &Path, cluster: ClusterId) {
+    if joined_cluster(path) == Some(cluster) {
+        return;
+    }
+    let written = create_private(&path.join(JOINED)).and_then(|mut file| {
+        file.write_all(format!("{:032x}\n", cluster.0).as_bytes())?;
+        file.sync_all()?;
+        sync_directory(&File::open(path)?)
+    });
+    if let Err(error) = written {
         tracing::warn!(
-            "cannot create the file `{JOINED}` in --data-dir ({error}), so this node may bootstrap \
-             a second cluster after a restart: free space or repair the disk"
+            "cannot write the file `{JOINED}` in --data-dir ({error}), so this node may enter \
+             another cluster after a restart: free space or repair the disk"
         );
     }
 }
@@ -236,6 +250,11 @@ mod tests {
         let Log::Broken(why) = damaged else { panic!("expected a damaged log, got {damaged:?}") };
         assert!(why.to_string().contains("--rejoin-empty"), "{why}");
         again.set_aside().expect("the log can be renamed");
+        assert_eq!(again.joined(), None);
+        std::fs::write(path.join(JOINED), "").expect("the file can be written");
+        assert_eq!(again.joined(), Some(Joined { cluster: None }));
+        mark_joined(&path, ClusterId(7));
+        assert_eq!(again.joined(), Some(Joined { cluster: Some(ClusterId(7)) }));
         drop(again);
         let (_, none) = DataDir::open(&path).expect("the directory is unlocked");
         assert!(matches!(none, Log::None));

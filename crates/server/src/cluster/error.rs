@@ -63,8 +63,8 @@ pub enum ClusterError {
     #[error(
         "data-dir: the directory belongs to another cluster than the nodes given with --join: use \
          another directory, omit --join, or start without its files with --fresh or \
-         --rejoin-empty; if one of those nodes bootstrapped a cluster by mistake (--bootstrap \
-         while no other node was up), stop it and restart it after this node, with --fresh"
+         --rejoin-empty; if one of those nodes bootstrapped a cluster by mistake, restart it \
+         with --fresh and --join instead"
     )]
     OtherCluster,
     /// The data directory belongs to another node of the cluster.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
-use ringhold_cluster::map::takeover::Replicas;
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::meta::check::Violation;
 use ringhold_membership::controller::Sender;
 use ringhold_membership::leave::is_released;
@@ -63,8 +63,8 @@ const UNREACHABLE_WARN_AFTER: Duration = Duration::from_secs(3);
 /// How long a lost quorum or a missing voter must persist before the operator is warned. A single
 /// node's failure is handled in less time.
 const QUORUM_WARN_AFTER: Duration = Duration::from_secs(5);
-/// Minimum interval between two log lines about another cluster.
-const OTHER_CLUSTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum interval between two log lines that ask the operator for the same decision.
+const ADVICE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Slot clock offset above which the operator is warned (docs/design/replication.md, section 6.6).
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
@@ -96,8 +96,9 @@ pub(super) struct MemberLoop {
     writer: Option<Writer>,
     names: Resolver,
     surveyor: Surveyor,
-    /// When the log last named another cluster at a seed.
+    /// When the log last named another cluster.
     other_cluster_logged_at: Option<Instant>,
+    quorum_gone_logged_at: Option<Instant>,
     clock: Clock,
     clock_log: ClockLog,
     observer: Observer,
@@ -120,7 +121,6 @@ pub(super) struct MemberLoop {
     opened: Vec<(Member, Lane, u64)>,
     /// Inbound connections to hand to the workers at the same point.
     inbound: Vec<(u64, Member, Lane)>,
-    may_accept_recall: bool,
     reachability: Reachability,
     /// Since when this node has had no leader backed by a quorum.
     leaderless_since: Option<Instant>,
@@ -141,8 +141,6 @@ pub(super) struct MemberLoopInit {
     pub(super) listener: Option<TcpListener>,
     pub(super) security: Arc<PeerSecurity>,
     pub(super) data: Option<DataDir>,
-    /// Whether the node may abandon its own empty cluster to join one that recalls it.
-    pub(super) may_accept_recall: bool,
     /// Set this flag and wake the thread to stop it.
     pub(super) is_ended: Arc<AtomicBool>,
 }
@@ -158,10 +156,14 @@ impl MemberLoop {
         let member = Self {
             surveyor: Surveyor::new(Arc::clone(&init.security), Arc::clone(&waker)),
             other_cluster_logged_at: None,
+            quorum_gone_logged_at: None,
             connections: Connections::new(init.listener, registry, init.security)?,
             names: Resolver::new(Arc::clone(&waker)),
             poll,
-            machine: init.machine.with_clock(Arc::clone(&init.shared.node.clock)),
+            machine: init
+                .machine
+                .with_clock(Arc::clone(&init.shared.node.clock))
+                .with_write_log(init.shared.shards.log_state()),
             shared: init.shared,
             shards: init.shards,
             writer,
@@ -179,7 +181,6 @@ impl MemberLoop {
             outputs: Vec::new(),
             opened: Vec::new(),
             inbound: Vec::new(),
-            may_accept_recall: init.may_accept_recall,
             reachability: Reachability::Unknown,
             leaderless_since: None,
             voters_missing_since: None,
@@ -554,6 +555,13 @@ impl MemberLoop {
         }
     }
 
+    fn note_other_version(&self, now: Instant, connection: u64, theirs: u8) {
+        if let Some(address) = self.connections.address_of(connection) {
+            let versions = OtherVersion { theirs };
+            self.shared.status.note(now, Notice::OtherVersion { address, versions });
+        }
+    }
+
     fn handle_output(&mut self, now: Now, output: Output) -> Result<(), Exit> {
         let outbox = &self.shared.shards.outbox;
         let deliver = |from, frame: &[u8]| outbox.route_received(from, frame.to_vec());
@@ -594,23 +602,26 @@ impl MemberLoop {
                 self.connections.read_remaining(to, deliver);
                 outbox.requests_lost(to);
             }
-            Output::Recalled { connection, recall } if self.may_accept_recall => {
+            Output::Recalled { connection, recall } => {
                 self.on_recall(now.instant, connection, recall)?;
             }
             Output::ProtocolViolation { from } => self.note_violation(now.instant, from),
             Output::LogViolation { violation } => log_violation(violation),
             Output::VersionMismatch { connection, version } => {
-                if let Some(address) = self.connections.address_of(connection) {
-                    let versions = OtherVersion { theirs: version };
-                    self.shared
-                        .status
-                        .note(now.instant, Notice::OtherVersion { address, versions });
-                }
+                self.note_other_version(now.instant, connection, version);
             }
-            Output::Recalled { .. } => {}
+            Output::Displaced { address } => {
+                self.shared.shards.pause().route_by(View::of_non_member());
+                let peers = vec![address.to_string()];
+                return Err(Exit::End(MembershipEnd::CalledBack { peers }));
+            }
             Output::Survey { survey } => self.surveyor.start(survey),
             Output::OtherCluster { address } => self.log_other_cluster(now.instant, &address),
-            Output::TookOver { replicas } => log_takeover(replicas),
+            Output::RestartedEmpty => tracing::error!(
+                "most voters have restarted without their logs, so the cluster restarts empty, \
+                 with the namespaces, users and settings that this node knows"
+            ),
+            Output::QuorumGone => self.log_quorum_gone(now.instant),
             Output::Rejoin { rejoin } => return Err(Exit::Rejoin(rejoin)),
             Output::KillScripts => self.shared.node.scripts.kill_switch.on_notice(now.instant),
             Output::NameTaken => {
@@ -637,29 +648,35 @@ impl MemberLoop {
         Exit::Rejoin(Rejoin::declared_dead(controller.map()))
     }
 
-    /// Accepts a recall if this node is still empty. Otherwise surveys decide about a merge.
+    /// Accepts a recall if this node is unused. Otherwise a survey decides whether it must stop.
     fn on_recall(&mut self, now: Instant, connection: u64, recall: Recall) -> Result<(), Exit> {
-        let stopped = self.shards.stop_serving_if_empty(self.shared.node.clock.at(now));
-        let Some(has_stopped) = stopped else { return Ok(()) };
-        if !has_stopped {
-            let peers = recall.peers.iter().map(ToString::to_string).collect();
-            self.shared.status.note(now, Notice::RecallRefused { peers });
+        if self.shards.stop_serving_if_unused(self.shared.node.clock.at(now)) != Some(true) {
             return Ok(());
         }
         // If this reply is lost, the cluster still sees the process join.
         drop(self.connections.send(connection, RECALL_ACCEPTED.to_vec()));
         self.connections.flush();
         let abandoned = self.machine.controller().map().cluster;
-        Err(Exit::Rejoin(Rejoin::Merge { peers: recall.peers, abandoned }))
+        Err(Exit::Rejoin(Rejoin::Recalled { peers: recall.peers, abandoned }))
     }
 
     fn log_other_cluster(&mut self, now: Instant, address: &str) {
-        if self.other_cluster_logged_at.is_none_or(|at| now.since(at) >= OTHER_CLUSTER_LOG_INTERVAL)
-        {
-            self.other_cluster_logged_at = Some(now);
-            tracing::warn!(
-                "--join leads to another cluster at {address}: if the two do not merge shortly, \
-                 correct --join or restart the nodes of one of them"
+        if is_log_due(&mut self.other_cluster_logged_at, now) {
+            tracing::error!(
+                "another cluster runs at {address}, and either --join leads to it or it misses \
+                 this node: restart the nodes of the unwanted cluster with --fresh and --join or, \
+                 if both are wanted, correct --join and remove this node from the other"
+            );
+        }
+    }
+
+    fn log_quorum_gone(&mut self, now: Instant) {
+        if is_log_due(&mut self.quorum_gone_logged_at, now) {
+            tracing::error!(
+                "most voters have restarted without their logs, so the cluster waits: bring their \
+                 data directories back, or accept the loss of the writes that only they had with \
+                 `ringhold cluster force-takeover` on a node that has kept running. If none has, \
+                 start a node that has its log once with --force-alone"
             );
         }
     }
@@ -708,15 +725,13 @@ fn log_violation(violation: Violation) {
     }
 }
 
-fn log_takeover(replicas: Replicas) {
-    let consequence = match replicas {
-        Replicas::Kept => "slots without a surviving replica are reset to empty",
-        Replicas::Discarded => "every slot is reset to empty, because the survivors may be stale",
-    };
-    tracing::error!(
-        "a majority of the voters restarted without a metadata log, so this node takes over: \
-         {consequence}; --data-dir on every node avoids takeovers"
-    );
+/// Returns whether a line that was last logged at `logged_at` is due again, and records that.
+fn is_log_due(logged_at: &mut Option<Instant>, now: Instant) -> bool {
+    let is_due = logged_at.is_none_or(|at| now.since(at) >= ADVICE_LOG_INTERVAL);
+    if is_due {
+        *logged_at = Some(now);
+    }
+    is_due
 }
 
 /// Returns whether the condition `condition` has held continuously for [`QUORUM_WARN_AFTER`].

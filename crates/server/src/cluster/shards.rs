@@ -136,8 +136,8 @@ impl ShardDriver {
         }
     }
 
-    pub(super) fn stop_serving_if_empty(&mut self, now: Now) -> Option<bool> {
-        self.drive(now, Lifecycle::stop_serving_if_empty)
+    pub(super) fn stop_serving_if_unused(&mut self, now: Now) -> Option<bool> {
+        self.drive(now, Lifecycle::stop_serving_if_unused)
     }
 
     /// Saves the replicas if a takeover discards all of them. That blocks the thread, but the

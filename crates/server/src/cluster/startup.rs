@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use ringhold_cluster::map::node::{NodeName, NodeRecord, Registration};
+use ringhold_cluster::map::node::{NodeName, NodeRecord, NodeState, Registration};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings as ClusterSettings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_membership::controller::Identity;
 use ringhold_membership::discovery::{
-    DiscoveryParams, FoundCluster, LoggedCluster, Outcome, Policy, RECALL_WAIT,
-    RECALL_WAIT_EXTENDED,
+    DiscoveryParams, FoundCluster, Joined, LoggedCluster, Outcome, Policy, RECALL_WAIT,
 };
 use ringhold_membership::{MemberMachine, Origin, Rejoin, Seeds};
 use ringhold_node::lifecycle::Start;
@@ -91,8 +90,10 @@ pub struct PeerListener {
     /// `None` if the port is closed. The port of `address` is then 0.
     socket: Option<TcpListener>,
     pub address: SocketAddr,
-    /// How long to listen for a recall. No cluster can know a port that the system chose.
-    recall_wait: Duration,
+    /// Whether the port was configured. No cluster can know one that the system chose.
+    is_fixed: bool,
+    /// Whether an earlier process had peers on this port, which will recall a node without seeds.
+    had_peers: bool,
 }
 
 impl PeerListener {
@@ -102,19 +103,18 @@ impl PeerListener {
     ///
     /// The address cannot be bound.
     pub fn bind(address: &ListenAddress) -> Result<Self, ListenError> {
-        let recall_wait = match address {
-            ListenAddress::Tcp(at) if at.port() == 0 => Duration::ZERO,
-            ListenAddress::Tcp(at) if bootstrap::has_lingering_connections(*at) => {
-                RECALL_WAIT_EXTENDED
-            }
-            ListenAddress::Tcp(_) | ListenAddress::Unix(_) => RECALL_WAIT,
+        let fixed = match address {
+            ListenAddress::Tcp(at) => Some(*at).filter(|at| at.port() != 0),
+            ListenAddress::Unix(_) => None,
         };
+        let had_peers = fixed.is_some_and(bootstrap::has_lingering_connections);
         let (socket, address) = bind_peer(address)?;
-        Ok(Self { socket: Some(socket), address, recall_wait })
+        Ok(Self { socket: Some(socket), address, is_fixed: fixed.is_some(), had_peers })
     }
 
     pub fn closed() -> Self {
-        Self { socket: None, address: ([127, 0, 0, 1], 0).into(), recall_wait: Duration::ZERO }
+        let address = ([127, 0, 0, 1], 0).into();
+        Self { socket: None, address, is_fixed: false, had_peers: false }
     }
 }
 
@@ -135,8 +135,10 @@ pub struct Startup {
     data: Option<DataDir>,
     recovered: Option<Recovered>,
     found: Option<FoundCluster>,
-    /// The cluster that the node has left in a merge.
-    abandoned: Option<ClusterId>,
+    /// Whether the node has a data directory that has never been in a cluster.
+    is_new: bool,
+    /// See [`Seeds::is_forced`]. It does not outlast a rejoin.
+    is_forced: bool,
     /// The seed of the cluster's key hash tables.
     pub hash_seed: u64,
 }
@@ -158,6 +160,7 @@ impl Startup {
         let abandoned = context.rejoin.as_ref().and_then(Rejoin::abandoned);
         let (data, log) = open_data_dir(settings, abandoned)?;
         let discards_log = settings.broken_log == DamagedLogPolicy::SetAside;
+        let has_log = !matches!(log, Log::None);
         let (mut recovered, mut is_log_obsolete) = match log {
             Log::None => (None, false),
             Log::Broken(why) if !discards_log => return Err(ClusterError::DataDir(why)),
@@ -178,15 +181,17 @@ impl Startup {
             listener = bound.map_err(ClusterError::System)?;
         }
         let nonce = random_u128().map_err(ClusterError::System)?;
-        let mut params =
-            discovery_params(settings, nonce, recovered.as_ref(), listener.recall_wait);
+        let mut params = discovery_params(settings, nonce, recovered.as_ref(), &listener);
         if params.log.is_none() && abandoned.is_none() {
-            if data.as_ref().is_some_and(DataDir::has_joined) {
-                forbid_bootstrap(&mut params);
-            }
+            params.joined = data.as_ref().and_then(DataDir::joined);
             seek_former_peers(context, &mut params);
         }
+        if let Some(joined) = params.joined.as_mut().filter(|_| discards_log) {
+            joined.cluster = None;
+        }
+        let is_new = data.is_some() && !has_log && params.joined.is_none();
         context.rejoin.iter().for_each(|rejoin| rejoin.adjust(&mut params));
+        let is_forced = params.policy == Policy::ForceStart;
         let outcome =
             bootstrap::discover(params, listener.socket.as_ref(), context, patience, waiting_room)?;
         let found = if let Outcome::Found(found) = outcome { Some(found) } else { None };
@@ -200,9 +205,8 @@ impl Startup {
                 is_other || recovered.as_ref().is_some_and(|it| found.supersedes(it));
         }
         if is_log_obsolete {
-            if found.is_none() {
-                return Err(ClusterError::NobodyToRejoin);
-            }
+            let Some(found) = &found else { return Err(ClusterError::NobodyToRejoin) };
+            mark_joined(settings, Some(found.map.cluster));
             tracing::warn!("the log in --data-dir is outdated or unusable: joining without it");
             recovered = None;
             data.iter().try_for_each(DataDir::set_aside).map_err(ClusterError::DataDir)?;
@@ -217,7 +221,7 @@ impl Startup {
             (None, None) => random_u64().map_err(ClusterError::System)?,
         };
         let security = Arc::clone(context.security);
-        Ok(Self { listener, security, nonce, data, recovered, found, abandoned, hash_seed })
+        Ok(Self { listener, security, nonce, data, recovered, found, is_new, is_forced, hash_seed })
     }
 
     /// Returns the latest map that the node knows, unless it bootstraps a cluster.
@@ -271,6 +275,15 @@ impl Startup {
         self.recovered.is_none() && self.found.is_none()
     }
 
+    /// See [`Seeds::replaces_removed`]. Without a directory, a new node looks like the removed one.
+    fn replaces_removed(&self, settings: &Settings) -> bool {
+        let known = self.found.as_ref().and_then(|it| it.map.node_by_name(&name_of(settings)));
+        self.is_new
+            && !settings.join.is_empty()
+            && !settings.is_standby
+            && known.is_some_and(|(_, it)| !it.is_alive && it.state == NodeState::Leaving)
+    }
+
     /// Creates the shard adapter for the cluster thread. Call this before serving clients: a
     /// joining node must not answer for slots that it has not been assigned.
     pub fn shards(&self, shared: &Arc<Shared>, settings: &Settings) -> ShardDriver {
@@ -299,13 +312,16 @@ impl Startup {
     ) -> Result<Entered, ClusterError> {
         let machine = self.machine(settings, listen_addresses)?;
         let reason = admission_obstacle(machine.controller().map(), settings);
-        let has_found_cluster = self.found.is_some();
+        let found_cluster = self.found.as_ref().map(|found| found.map.cluster);
+        if self.replaces_removed(settings) {
+            // If this process is removed before it is admitted, the next must not count as new.
+            mark_joined(settings, found_cluster);
+        }
         let is_ended = Arc::new(AtomicBool::new(false));
         let init = MemberLoopInit {
             shared: Arc::clone(shared),
             machine,
             shards,
-            may_accept_recall: self.is_bootstrapping() && !self.listener.recall_wait.is_zero(),
             listener: self.listener.socket,
             security: self.security,
             data: self.data,
@@ -318,8 +334,7 @@ impl Startup {
         loop {
             match shared.status.await_admission(ADMISSION_POLL_PERIOD) {
                 Admission::Member => {
-                    let path = settings.data_dir.as_deref().filter(|_| has_found_cluster);
-                    path.into_iter().for_each(disk::mark_joined);
+                    mark_joined(settings, found_cluster);
                     return Ok(Entered::Member(cluster));
                 }
                 Admission::Again(rejoin) => return Ok(Entered::Again(rejoin)),
@@ -355,8 +370,10 @@ impl Startup {
         let seeds = Seeds {
             found: self.found.iter().flat_map(|found| found.addresses.clone()).collect(),
             configured: seeds_of(settings),
-            may_bootstrap: settings.may_bootstrap(),
-            abandoned: self.abandoned,
+            may_bootstrap: settings.founder_count().is_some(),
+            ignores_recalls: !self.listener.is_fixed,
+            replaces_removed: self.replaces_removed(settings),
+            is_forced: self.is_forced,
         };
         Ok(MemberMachine::new(now, identity, &origin, seeds, DIALED_FROM))
     }
@@ -396,25 +413,22 @@ fn open_data_dir(
     Ok((Some(data), log))
 }
 
-/// Makes a former member wait for the voters of its cluster, which have the log.
-fn forbid_bootstrap(params: &mut DiscoveryParams) {
-    if matches!(params.policy, Policy::Bootstrap { .. }) {
-        params.policy = Policy::Join;
-        tracing::info!(
-            "this node has been in a cluster, so it will not bootstrap another: if that cluster is \
-             gone for good, start it once with --fresh"
-        );
+/// Ties the data directory, if there is one, to the cluster that discovery has found.
+fn mark_joined(settings: &Settings, found: Option<ClusterId>) {
+    if let Some((path, cluster)) = settings.data_dir.as_deref().zip(found) {
+        disk::mark_joined(path, cluster);
     }
 }
 
-/// Makes a node without seeds wait for the cluster that its snapshot is from.
+/// Makes a node wait for the cluster that its snapshot is from, if that had other nodes.
 fn seek_former_peers(context: &StartContext<'_>, params: &mut DiscoveryParams) {
-    if !params.seeds.is_empty() {
+    let peers = (context.former_peers)();
+    if peers.is_empty() {
         return;
     }
-    params.seeds = (context.former_peers)();
-    if !params.seeds.is_empty() {
-        params.policy = Policy::Join;
+    params.joined.get_or_insert(Joined { cluster: None });
+    if params.seeds.is_empty() {
+        params.seeds = peers;
         tracing::info!(
             "this node waits for the cluster that its snapshot is from: if that cluster is gone \
              for good, start it once with --fresh"
@@ -426,26 +440,31 @@ fn discovery_params(
     settings: &Settings,
     nonce: u128,
     recovered: Option<&Recovered>,
-    recall_wait: Duration,
+    listener: &PeerListener,
 ) -> DiscoveryParams {
     let log = recovered.and_then(LoggedCluster::of);
     // An empty log shows that the node was joining, and a node that discards its log must join too.
     let must_join = settings.duty == NodeRole::Witness
         || recovered.is_some()
             && (log.is_none() || settings.broken_log == DamagedLogPolicy::SetAside);
-    let policy = match settings.alone {
-        BootstrapPolicy::ForceStart => Policy::ForceStart,
-        BootstrapPolicy::Wait | BootstrapPolicy::Bootstrap
-            if must_join || !settings.may_bootstrap() =>
-        {
-            Policy::Join
-        }
-        BootstrapPolicy::Wait | BootstrapPolicy::Bootstrap => {
-            Policy::Bootstrap { expected: settings.bootstrap_expect.unwrap_or(1) }
-        }
+    let policy = match settings.founder_count() {
+        _ if settings.alone == BootstrapPolicy::ForceStart => Policy::ForceStart,
+        Some(expected) if !must_join => Policy::Bootstrap { expected },
+        Some(_) | None => Policy::Join,
     };
-    let (name, seeds) = (name_of(settings), seeds_of(settings));
-    DiscoveryParams { name, nonce, seeds, policy, log, recall_wait, abandoned: None }
+    // Behind address translation, a node may be unable to reach its own address.
+    let mut expected_seeds = seeds_of(settings);
+    expected_seeds.retain(|seed| settings.announce_peer.as_deref() != Some(&**seed));
+    DiscoveryParams {
+        name: name_of(settings),
+        nonce,
+        seeds: seeds_of(settings),
+        expected_seeds,
+        policy,
+        log,
+        joined: None,
+        recall_wait: if listener.had_peers { RECALL_WAIT } else { Duration::ZERO },
+    }
 }
 
 /// Tells the operator which settings of the cluster take precedence over this node's flags.

@@ -138,9 +138,8 @@ mod tests {
         let (queues, applied, mut numbers) =
             (ApplyQueues::new(2, 8), RefCell::new(Vec::new()), 0..);
         let link = Link { from: Member::default(), to: None, lane: Lane::Data };
-        let message = |number| Message {
-            slot: Slot::MIN,
-            body: Body::TransferPart { sid: 1, number, effect: vec![].into() },
+        let message = |number| {
+            Message::new(Slot::MIN, Body::TransferPart { sid: 1, number, effect: vec![].into() })
         };
         let apply = &|_, messages: &[Message]| applied.borrow_mut().extend_from_slice(messages);
         let mut read = |count, delay| {

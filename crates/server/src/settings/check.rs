@@ -156,6 +156,10 @@ impl Settings {
                 "requires --join with the --peer addresses of the nodes, or a name that resolves to \
                  them"
             }
+            Some(count) if count < self.seed_count() => {
+                "is lower than the number of --join addresses, so some of those nodes could \
+                 create a second cluster: set it to the number of nodes, or use --bootstrap"
+            }
             None | Some(_) => return Ok(()),
         };
         Err(SettingsError::new("bootstrap-expect", reason.to_owned()))

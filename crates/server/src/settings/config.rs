@@ -15,7 +15,7 @@ use ringhold_wire::http::decode::database;
 use super::announced::name_of;
 use super::{
     BootstrapPolicy, DamagedLogPolicy, Drain, IoUring, ListenAddress, MEMORY_MIN, MemoryShare,
-    MemorySource, NodeRole, RedisSettings, Safeguard,
+    MemorySource, NodeRole, RedisSettings, Safeguard, WriteLog,
 };
 
 /// The effective settings of a node. The defaults given for each field are those of
@@ -108,7 +108,8 @@ pub struct Settings {
     /// for replica reads.
     pub announce_resp_cluster: Option<String>,
     /// The number of nodes, including this one, that must be up at the [`Settings::join`] addresses
-    /// before they bootstrap a cluster. Setting it implies [`BootstrapPolicy::Bootstrap`].
+    /// before they bootstrap a cluster: at least the number of those addresses, which is the
+    /// default. Setting it implies [`BootstrapPolicy::Bootstrap`].
     pub bootstrap_expect: Option<usize>,
     /// How long a starting node tries to join a cluster before it fails. `None` means without end.
     /// Default: 30 s; `ringhold serve` has no limit by default. A rejoin never has one.
@@ -172,6 +173,9 @@ pub struct Settings {
     /// Directory in which a planned stop saves the entries for the next start. It is also the
     /// default for [`Settings::data_dir`], because the metadata log proves a snapshot current.
     pub snapshot_dir: Option<PathBuf>,
+    /// The entries that the node logs to [`Settings::snapshot_dir`], so that they survive the crash
+    /// of all nodes. Default: [`WriteLog::Protected`].
+    pub write_log: WriteLog,
     /// Directory for scheduled backups of the whole cluster. The nodes that have one take turns.
     pub backup_dir: Option<PathBuf>,
     /// Time between scheduled backups, or zero to write them only on `SAVE` and `BGSAVE`.
@@ -191,6 +195,9 @@ pub struct Settings {
     /// Whether clients wait until `Node::admit_clients`.
     #[doc(hidden)]
     pub holds_clients: bool,
+    /// Whether the write log waits until then too, so that it never has only a part of a preload.
+    #[doc(hidden)]
+    pub is_preloading: bool,
     /// Time added to the detection of silent and slow nodes, for tests on a busy host.
     #[doc(hidden)]
     pub stall_allowance: Duration,
@@ -274,6 +281,7 @@ impl Settings {
             acl_file: None,
             audit_log: None,
             snapshot_dir: None,
+            write_log: WriteLog::Protected,
             backup_dir: None,
             backup_interval: Duration::from_secs(3600),
             backup_keep: 3,
@@ -281,6 +289,7 @@ impl Settings {
             saves_writes: false,
             memory_share: None,
             holds_clients: false,
+            is_preloading: false,
             stall_allowance: Duration::ZERO,
             extends_hand_over: false,
             peer_tls_cert_file: None,
@@ -348,8 +357,17 @@ impl Settings {
         }
     }
 
-    /// Returns whether the node may bootstrap a cluster although it has nodes to join.
-    pub(crate) fn may_bootstrap(&self) -> bool {
-        self.alone == BootstrapPolicy::Bootstrap || self.bootstrap_expect.is_some()
+    /// Returns the number of nodes that create a cluster together, or `None` if this node may not
+    /// bootstrap one with the nodes to join.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn founder_count(&self) -> Option<usize> {
+        let is_implied = self.alone == BootstrapPolicy::Bootstrap;
+        self.bootstrap_expect.or_else(|| is_implied.then(|| self.seed_count().max(1)))
+    }
+
+    /// Returns the number of distinct addresses to join.
+    pub(crate) fn seed_count(&self) -> usize {
+        self.join.iter().collect::<std::collections::BTreeSet<_>>().len()
     }
 }

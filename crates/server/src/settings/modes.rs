@@ -28,11 +28,12 @@ pub enum Drain {
 pub enum BootstrapPolicy {
     /// Wait for a cluster, for a limited time.
     Wait,
-    /// Bootstrap a new cluster, or join another node that does so (`bootstrap`).
+    /// Create a cluster with the nodes to join, once all of them are up and unused (`bootstrap`).
     Bootstrap,
     /// Wait, unless the log in the data directory lists this node as the sole voter. In that case
-    /// start although no peer responds, even though the peers may have taken over. Use for a single
-    /// start only (`force-alone`).
+    /// start although no peer responds, even though the peers may have taken over. Also
+    /// continue from the log if most voters have lost theirs and no member survives. Use for a
+    /// single start only (`force-alone`).
     ForceStart,
 }
 

@@ -53,10 +53,11 @@ macro_rules! setting_rows {
             /// The --peer addresses of nodes to join, comma-separated [default: start a new
             /// cluster]
             join: Vec<String>, "texts", "HOST:PORT" => join;
-            /// With --join: start a new cluster if none of those nodes has one, so that all nodes
-            /// can use the same flags
+            /// With --join: start a new cluster once all of those nodes are up and unused, so that
+            /// all nodes can use the same flags
             bootstrap: bool, "switch", "true|false" => (|it| it.alone == BootstrapPolicy::Bootstrap);
-            /// Like --bootstrap, but only once this many nodes are up, including this one
+            /// Like --bootstrap, but also waits for this many nodes, including this one. Use it if
+            /// one name in --join stands for several nodes
             bootstrap_expect: usize, "count", "COUNT" => bootstrap_expect;
             /// Exit if the node has not joined a cluster after this many seconds; 0 means never
             /// [default: 0]
@@ -70,6 +71,9 @@ macro_rules! setting_rows {
             /// [default: --data-dir]
             snapshot_dir: PathBuf, "path", "DIRECTORY"
                 => (|it| shown_directory(it.snapshot_dir.as_deref()));
+            /// Entries that are logged to --snapshot-dir, so that they survive a crash of all
+            /// nodes: those that may not be evicted, all, or none [default: protected]
+            write_log: String, "text", "protected|all|off" => (|it| it.write_log.name().to_owned());
             /// Directory for scheduled backups of the whole cluster; the nodes that have one take
             /// turns [default: no backups]
             backup_dir: PathBuf, "path", "DIRECTORY" => backup_dir;

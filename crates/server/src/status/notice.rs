@@ -17,13 +17,6 @@ pub enum Notice {
         /// The peer's address.
         address: SocketAddr,
     },
-    /// A cluster that knows this node's name is recalling it, but the node has bootstrapped its own
-    /// cluster and holds entries. It drops them and rejoins once it finds that the other cluster
-    /// has a leader. Reported at most once in ten seconds.
-    RecallRefused {
-        /// The peer addresses of members of the recalling cluster.
-        peers: Vec<String>,
-    },
     /// This node can reach its peers, but none has connected to it, so it receives no data.
     /// Reported once every ten seconds.
     NoInboundConnection {
@@ -106,7 +99,6 @@ impl Notice {
     pub fn name(&self) -> &'static str {
         match self {
             Self::WrongSecret { .. } => "wrong-secret",
-            Self::RecallRefused { .. } => "called-in-vain",
             Self::NoInboundConnection { .. } => "unreached",
             Self::ReplicaInvalidated { .. } => "copy-voided",
             Self::OtherVersion { .. } => "other-version",
@@ -131,13 +123,6 @@ impl fmt::Display for Notice {
                 f,
                 "peer {address} failed to authenticate: it has a different secret or is not a \
                  Ringhold node; start all nodes of a cluster with the same --secret-file"
-            ),
-            Self::RecallRefused { peers } => write!(
-                f,
-                "the cluster at {} is recalling this node, but the node has bootstrapped its own \
-                 cluster and holds entries that the other lacks: it drops them and rejoins once \
-                 the other has a leader, unless it was removed from it; a separate cluster needs another --node name",
-                peers.join(", ")
             ),
             Self::NoInboundConnection { peer } => write!(
                 f,

@@ -81,6 +81,9 @@ impl<'c> Access<'c> {
         shard_idxs.into_iter().for_each(|idx| set.insert(idx));
         let mut held = SmallVec::with_capacity(set.count());
         set.iter().for_each(|idx| held.push((idx, shards.write(idx))));
+        // A sync point must not divide the request.
+        let point = shards.log_state().point();
+        held.iter_mut().for_each(|(_, shard): &mut (_, WriteGuard<'_>)| shard.advance_to(point));
         Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 
@@ -93,7 +96,7 @@ impl<'c> Access<'c> {
     }
 
     /// Keeps shard `idx` locked too. Fails if waiting for it could deadlock, or if it has moved on
-    /// from `now`, so that the request would see time run backward.
+    /// from `now` or from the request's sync point, so that its time would run backward.
     pub fn try_hold(&mut self, idx: usize, now: Now) -> bool {
         let Err(at) = self.held.binary_search_by_key(&idx, |(held, _)| *held) else { return true };
         let shard = if at == self.held.len() {
@@ -101,7 +104,9 @@ impl<'c> Access<'c> {
         } else {
             self.shards.try_write(idx)
         };
-        let current = shard.filter(|it| it.log.now.unix() <= now.unix());
+        let point = self.held.first().map_or(u64::MAX, |(_, held)| held.sync_point());
+        let current =
+            shard.filter(|it| it.log.now.unix() <= now.unix() && it.sync_point() <= point);
         current.map(|it| self.held.insert(at, (idx, it))).is_some()
     }
 

@@ -133,7 +133,9 @@ impl ShardState {
     /// Exchanges the unpacked collection at `key` with `other`. See
     /// [`ringhold_store::shard::Shard::swap_collection`].
     fn swap_collection(&mut self, key: Key<'_>, other: &mut Collection, now: Now) -> bool {
-        self.store.swap_collection(self.target_of(key, now), other)
+        let target = self.target_of(key, now);
+        self.log.write_log.append_exchange(target, &self.store);
+        self.store.swap_collection(target, other)
     }
 
     /// Adds to the statistics of removals.
@@ -159,7 +161,6 @@ impl ShardState {
         }
         let count = expired.delta().edit_count();
         if count > 0 {
-            self.note_removed_elements(key, Some(expired.delta()), now);
             // The expiry is not an effect of the running command.
             let capture = self.replace_capture(None);
             let edited = self.edit_collection(key, expired.delta(), now);

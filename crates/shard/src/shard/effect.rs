@@ -39,6 +39,9 @@
 //!
 //! Changes 7 and 20 are the most common ones and have fixed-width little-endian fields: namespace
 //! (2 bytes), key length (2), value length (4) and version (8).
+//!
+//! The [write log](super::write_log) stores changes 1 to 4, 6 to 11 and 20, so their encoding
+//! cannot change.
 
 mod collection;
 mod patch;
@@ -134,6 +137,17 @@ impl Writer {
     pub(crate) fn with_buffer(mut buffer: EffectBuffer, clock: UnixTime) -> Self {
         buffer.bytes.extend_from_slice(&clock.as_millis().to_le_bytes());
         Self { start: buffer.bytes.len(), buffer }
+    }
+
+    /// Starts a list of changes that has no clock.
+    pub(crate) fn without_clock() -> Self {
+        Self { buffer: EffectBuffer::with_capacity(0), start: 0 }
+    }
+
+    /// Returns the encoding so far, for a caller that adds its own framing.
+    #[inline]
+    pub(crate) fn bytes_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.buffer.bytes
     }
 
     /// Returns the encoded length so far in bytes, including the clock.
@@ -628,7 +642,7 @@ fn plain<'a>(tag: u8, reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed
 }
 
 #[inline(always)]
-fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
+pub(crate) fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
     let tag = u8::decode(reader)?;
     if let PUT_PLAIN | PUT_CACHED = tag {
         let PlainPut { namespace, version, key, value } = plain(tag, reader)?;

@@ -188,6 +188,8 @@ pub(super) struct Intents {
     fencing: fence::Fencing,
     /// Set while a key that no intent writes is checked for expiry.
     is_key_free: bool,
+    /// Whether an intent or a decision has changed since the write log last had them.
+    pub(super) has_changed: bool,
     /// The bytes of the intents and decisions that the memory limit does not count.
     pub(super) uncharged_len: u64,
     pub(super) node: Arc<NodeUsage>,
@@ -275,6 +277,7 @@ impl Intents {
                 ([0; 2], self.decisions.remove(&id).map(|it| charge_of(&it.value)))
             }
         };
+        self.has_changed = true;
         let removed = removed.unwrap_or_default();
         self.node.len.fetch_add(added[0].wrapping_sub(removed[0]), Relaxed);
         self.uncharged_len = self.uncharged_len + (added[0] - added[1]) - (removed[0] - removed[1]);

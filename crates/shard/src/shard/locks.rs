@@ -23,6 +23,7 @@ use ringhold_types::time::Now;
 pub use sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::shard::ShardState;
+use crate::shard::write_log::LogState;
 
 /// Shared access to a shard.
 pub type ReadGuard<'a> = RwLockReadGuard<'a, ShardState>;
@@ -96,6 +97,7 @@ pub struct Shards<D: ?Sized = dyn Delivery> {
     /// Whether `routes` is set.
     is_routed: AtomicBool,
     is_single_threaded: bool,
+    log_state: Arc<LogState>,
     /// The outputs that await delivery.
     pub outbox: D,
 }
@@ -111,7 +113,8 @@ impl<D> Shards<D> {
         let states: Box<[_]> = states.into_iter().map(|it| Padded(RwLock::new(it))).collect();
         assert!(states.len().is_power_of_two(), "the shard count is a power of two");
         let (routes, is_routed) = (RwLock::new(None), AtomicBool::new(false));
-        Self { states, routes, is_routed, is_single_threaded: false, outbox }
+        let log_state = Arc::clone(&states[0].0.read().log.write_log.state);
+        Self { states, routes, is_routed, is_single_threaded: false, log_state, outbox }
     }
 
     /// Declares that only one thread uses the shards. A wait for a lock could then never end, so it
@@ -146,13 +149,25 @@ impl<D: Delivery + ?Sized> Shards<D> {
     #[inline]
     pub fn write(&self, idx: usize) -> WriteGuard<'_> {
         let lock = self.lock_of(idx);
-        lock.try_write().unwrap_or_else(|| self.wait(|| lock.write()))
+        self.at_sync_point(lock.try_write().unwrap_or_else(|| self.wait(|| lock.write())))
     }
 
     /// Locks shard `idx` for writing if its lock is free.
     #[inline]
     pub fn try_write(&self, idx: usize) -> Option<WriteGuard<'_>> {
-        self.lock_of(idx).try_write()
+        self.lock_of(idx).try_write().map(|shard| self.at_sync_point(shard))
+    }
+
+    #[inline]
+    fn at_sync_point<'s>(&self, mut shard: WriteGuard<'s>) -> WriteGuard<'s> {
+        shard.advance_to(self.log_state.point());
+        shard
+    }
+
+    /// Returns what the shards share about the write log.
+    #[inline]
+    pub fn log_state(&self) -> &Arc<LogState> {
+        &self.log_state
     }
 
     /// Locks one shard after the other for reading.
@@ -165,7 +180,8 @@ impl<D: Delivery + ?Sized> Shards<D> {
         (0..self.count()).map(|idx| self.write(idx))
     }
 
-    /// Returns the lock of shard `idx`, for a caller that waits with a timeout.
+    /// Returns the lock of shard `idx`, for a caller that waits with a timeout. Its changes may
+    /// precede the current sync point, so it must run no request and apply no message.
     #[inline]
     pub fn lock_of(&self, idx: usize) -> &RwLock<ShardState> {
         &self.states[idx].0

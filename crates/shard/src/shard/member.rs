@@ -31,6 +31,7 @@ pub trait MemberShards {
 /// Delivers a member's replication messages to replicated shards, waiting for each lock once. `now`
 /// must have been read after the messages were received, because slot clocks continue from it.
 pub fn receive(now: Now, from: Member, messages: &[Message], shards: &Shards, seed: HashSeed) {
+    shards.log_state().raise_point(messages.iter().map(|it| it.sync_point).max().unwrap_or(0));
     let probes = prefetch::probe_messages(shards, seed, messages);
     // Group the messages by shard, preserving their order. Counting sort is used because messages
     // outnumber shards.

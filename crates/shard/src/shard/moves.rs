@@ -11,7 +11,7 @@ pub use export::{ENTRY_LEN_MAX, Page, Pages, QUICK_LEN_MAX};
 use ringhold_cluster::map::colocation::{Colocations, Phase, Switch};
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_store::collection::{Built, Collection, imported};
-use ringhold_store::entry::{Change, Decision, Log, Put, UpdateError, Value};
+use ringhold_store::entry::{Change, Decision, Log, OldEntry, Put, UpdateError, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -40,7 +40,7 @@ impl ShardLog {
     }
 }
 
-/// A log that only replicates the changes to one key.
+/// A log that hides the changes to one key from observers.
 struct MoveLog<'a> {
     log: &'a mut ShardLog,
     version: Version,
@@ -61,7 +61,12 @@ impl Log for MoveLog<'_> {
         let stamp =
             Stamp { clock_us: replication.clock_of(slot, log.now), version: self.version.0 };
         replication.append(namespace, slot, &change, stamp, log.seed);
+        log.write_log.append(namespace, slot, &change, self.version);
         self.version
+    }
+
+    fn note_old_entry(&mut self, old: Option<OldEntry>) {
+        self.log.note_old_entry(old);
     }
 
     fn may_remove(&self, slot: Slot) -> bool {

@@ -1,7 +1,7 @@
 //! Ordered changes to parts of strings.
 
 use ringhold_cluster::replication::message::Stamp;
-use ringhold_store::entry::{Change, Log as _, UpdateError};
+use ringhold_store::entry::{Change, Log as _, OldEntry, UpdateError};
 use ringhold_store::large::Patch;
 use ringhold_store::shard::{PatchLog, Target};
 use ringhold_types::entry::Version;
@@ -29,7 +29,7 @@ impl ShardState {
 }
 
 impl PatchLog for ShardLog {
-    /// Only replication sees the patch. Observers see the put.
+    /// Only replication and the write log see the patch. Observers see the put.
     fn append_patch(
         &mut self,
         target: Target<'_>,
@@ -38,16 +38,26 @@ impl PatchLog for ShardLog {
         patch: Patch<'_>,
     ) -> Version {
         let slot = target.key_hash.slot;
-        let OrderingMode::Replicated(replication) = &mut self.mode else {
-            return self.append(target.ns, slot, put);
+        if let Change::Put { deadlines, .. } = put {
+            let lifetime = deadlines.lifetime();
+            self.write_log.note_old_entry(Some(OldEntry { lifetime, version: Some(previous) }));
+        }
+        self.write_log.begin_edit();
+        let version = if let OrderingMode::Replicated(replication) = &mut self.mode {
+            let clock_us = replication.clock_of(slot, self.now);
+            let last = &mut self.versions[slot.index() >> self.shards_log2];
+            let version = last.next(clock_us);
+            *last = version;
+            let stamp = Stamp { clock_us, version: version.0 };
+            replication.append_patch(target, previous, patch, stamp);
+            self.write_log.append(target.ns, slot, &put, version);
+            self.changes.total += 1;
+            self.notify_observers(target.ns, slot, &put);
+            version
+        } else {
+            self.append(target.ns, slot, put)
         };
-        let clock_us = replication.clock_of(slot, self.now);
-        let last = &mut self.versions[slot.index() >> self.shards_log2];
-        let version = last.next(clock_us);
-        *last = version;
-        replication.append_patch(target, previous, patch, Stamp { clock_us, version: version.0 });
-        self.changes.total += 1;
-        self.notify_observers(target.ns, slot, &put);
+        self.write_log.end_patch(target, patch);
         version
     }
 }

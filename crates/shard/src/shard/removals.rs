@@ -14,7 +14,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Instant, Now, UnixTime};
 
-use super::deletions::Subject;
 use super::{Key, ShardLog, ShardState};
 use crate::diagnostics::{Cause, Finding, Removal};
 
@@ -127,11 +126,6 @@ impl ShardLog {
     pub(super) fn note_removal(&mut self, ns: NamespaceId, slot: Slot, key: &[u8], cause: Cause) {
         self.removed.expired += u64::from(cause == Cause::Expired);
         self.removed.evicted += u64::from(cause == Cause::Evicted);
-        if cause != Cause::Deleted {
-            let subject =
-                if cause == Cause::Expired { Subject::ExpiredKey } else { Subject::EvictedKey };
-            self.deletions.note(ns, subject, key, self.now);
-        }
         let seed = &self.seed;
         if let Some(removals) = &mut self.removals {
             removals.note_key(ns, KeyHash { slot, hash: seed.hash(key) }, cause, self.now);

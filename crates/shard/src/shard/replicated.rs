@@ -14,6 +14,7 @@ mod memory;
 mod packed;
 mod patches;
 mod ranges;
+mod replay;
 mod replica_read;
 mod scan;
 mod slot_store;
@@ -28,6 +29,7 @@ use admission::HomeLimit;
 use atomic_batch::AtomicBatch;
 use clocks::Clocks;
 use memory::Shortfall;
+pub use replay::Replayed;
 use ringhold_cluster::map::AckMode;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::message::{Message, Stamp};
@@ -405,7 +407,12 @@ impl ShardState {
     /// Returns the pending replication outputs for the caller to drain, or `None` on a standalone
     /// node.
     pub fn outbox(&mut self) -> Option<&mut Outbox> {
-        self.replication_mut().map(|replication| &mut replication.out)
+        let point = self.log.write_log.state.point();
+        let out = &mut self.replication_mut()?.out;
+        if point > 0 {
+            out.messages.iter_mut().for_each(|(_, message)| message.sync_point = point);
+        }
+        Some(out)
     }
 
     /// Begins an atomic batch. All changes to `slot` until [`ShardState::end_batches`] form one

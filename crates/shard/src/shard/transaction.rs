@@ -6,8 +6,6 @@
 //! that it has not written, so they count as having happened before it. The evictions that make
 //! space for it wait for its commit.
 
-use std::collections::BTreeSet;
-
 use ringhold_store::collection::Kind;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Debt, Repayment};
@@ -79,8 +77,6 @@ pub(super) struct Participation {
     pub(super) has_reader: bool,
     /// The part of the journal's length that the transaction has counted.
     counted_len: usize,
-    /// The number of recorded deletions before the transaction.
-    deletion_count: usize,
 }
 
 /// An open transaction on the shards of an [`Access`]. A shard joins with its first write access.
@@ -101,8 +97,6 @@ pub struct Transaction {
     pub written_len: usize,
     /// The time that the earlier commands of a `MULTI` have taken, in nanoseconds.
     pub spent_ns: u64,
-    /// The ids of the namespaces that were flushed, even if they were empty.
-    pub flushed: BTreeSet<u16>,
     debt: Debt,
     /// Bytes by which the shards have grown.
     growth: i64,
@@ -132,8 +126,8 @@ impl Transaction {
         self.growth -= shard.store.occupied_bytes().cast_signed();
         shard.store.swap_debt(Some(self.debt));
         if shard.log.participation.is_none() {
-            let count = shard.log.deletions.recorded.len();
-            shard.log.participation.get_or_insert_default().deletion_count = count;
+            shard.log.participation.get_or_insert_default();
+            shard.log.write_log.begin_transaction();
         }
         shard.store.begin();
         if self.may_use_headroom == Some(true) {
@@ -175,9 +169,8 @@ impl Access<'_> {
         assert!(earlier.is_none(), "transactions are not nested");
     }
 
-    /// Ends the transaction and delivers its notices. `publish` gets its messages. Returns
-    /// [`Transaction::flushed`].
-    pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) -> BTreeSet<u16> {
+    /// Ends the transaction and delivers its notices. `publish` gets its messages.
+    pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) {
         let transaction = self.transaction.take().expect("a transaction is open");
         let ended = |it: &mut ShardState| {
             (it.log.participation.is_some() && it.store.end_loan()).then_some(it.idx)
@@ -192,6 +185,7 @@ impl Access<'_> {
         for shard in self.held_mut() {
             if shard.log.participation.take().is_some() {
                 shard.store.commit();
+                shard.log.write_log.commit();
             }
         }
         let broker = self.held_mut().next().and_then(|it| it.log.observer.active_broker());
@@ -219,7 +213,6 @@ impl Access<'_> {
                 Notice::Published(message) => publish(message),
             }
         }
-        transaction.flushed
     }
 
     /// Ends the transaction without any effect.
@@ -232,13 +225,13 @@ impl Access<'_> {
             assert!(exchange_trees(self, keys, *kind, now), "both collections are restored");
         }
         for shard in self.held_mut() {
-            if let Some(part) = shard.log.participation.take() {
-                shard.log.deletions.roll_back(part.deletion_count);
+            if shard.log.participation.take().is_some() {
                 shard.store.roll_back(now.unix());
                 if shard.store.end_loan() {
                     shard.store.free_removed_data();
                 }
                 shard.roll_back_batches();
+                shard.log.write_log.roll_back();
                 shard.log.observer.capture.iter_mut().for_each(|it| it.outcomes.clear());
             }
         }

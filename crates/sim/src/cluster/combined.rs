@@ -9,6 +9,7 @@ mod connection;
 mod expectations;
 mod ledger;
 mod plan;
+pub(super) mod power;
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -9,16 +9,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use ringhold_cluster::map::Settings;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::replication::message::{Body, Message};
 use ringhold_request::client_request::KnownMap;
+use ringhold_shard::write_log::Scope;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 
+use super::log_disk::LogDisk;
 use super::messaging::Ledger;
 use super::replica_reads::ReadLog;
 use super::transactions::Observations;
 use crate::history::Layout;
+use crate::machine::HostId;
 use crate::time::SECOND;
 use crate::world::World;
 
@@ -65,6 +69,11 @@ pub struct Conditions {
     pub has_snapshots: Cell<bool>,
     /// The snapshot of every member that has saved one.
     pub(super) snapshot_files: RefCell<BTreeMap<Member, Vec<u8>>>,
+    /// The entries that nodes log, the files of each host, and the slots that have returned from a
+    /// log that lacks writes.
+    pub(super) log_scope: Cell<Scope>,
+    pub(super) log_disks: RefCell<BTreeMap<HostId, LogDisk>>,
+    pub(super) accepted_losses: RefCell<SlotSet>,
     /// The observations of the messaging clients, if the run has them.
     pub(super) ledger: RefCell<Ledger>,
     /// Whether the consumers among them send no further pops for now.

@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ringhold_cluster::map::ClusterId;
 use ringhold_membership::Rejoin;
 use ringhold_membership::discovery::Policy;
 
@@ -20,8 +21,10 @@ const SERVICE: &str = "service";
 pub enum JoinStyle {
     /// Host 0 has no seeds, and the others join it.
     FirstNode,
-    /// Every node joins [`SERVICE`] and may bootstrap once this many nodes are up.
-    Service { expected: usize },
+    /// Every node joins the list of all hosts, and may bootstrap.
+    List,
+    /// Every node joins [`SERVICE`], and may bootstrap once all nodes are up.
+    Service,
 }
 
 /// The hosts that have a data directory.
@@ -44,10 +47,14 @@ pub struct Deployment {
     pub(super) moved: RefCell<BTreeMap<HostId, u32>>,
     /// The host that vacated addresses lead to. It either is down or refuses connections.
     pub(super) nowhere: Cell<HostId>,
-    /// The hosts whose data directory shows that they have been members.
-    pub(super) joined: RefCell<BTreeSet<HostId>>,
+    /// The cluster that each host's data directory names.
+    pub(super) joined: RefCell<BTreeMap<HostId, ClusterId>>,
     /// Why each host's next process starts. A simulated node rejoins as a new process.
     pub(super) rejoins: RefCell<BTreeMap<HostId, Rejoin>>,
+    /// The hosts whose process has reported that the quorum is permanently lost.
+    pub(super) stranded: RefCell<BTreeSet<HostId>>,
+    /// The hosts whose member gets `force-takeover`, or whose next process gets `--force-alone`.
+    pub(super) forced: RefCell<BTreeSet<HostId>>,
 }
 
 impl Deployment {
@@ -62,6 +69,8 @@ impl Deployment {
             nowhere: Cell::new(HostId(0)),
             joined,
             rejoins,
+            stranded: RefCell::default(),
+            forced: RefCell::default(),
         }
     }
 
@@ -71,12 +80,14 @@ impl Deployment {
 
     /// Returns the seeds and the bootstrap policy of a host's node.
     pub(super) fn flags(&self, host: HostId) -> (Vec<Arc<str>>, Policy) {
+        let bootstrap = Policy::Bootstrap { expected: self.hosts as usize };
         match self.style {
             JoinStyle::FirstNode if host.0 == 0 => (Vec::new(), Policy::Join),
             JoinStyle::FirstNode => (vec![Arc::from("host-0")], Policy::Join),
-            JoinStyle::Service { expected } => {
-                (vec![Arc::from(SERVICE)], Policy::Bootstrap { expected })
+            JoinStyle::List => {
+                ((0..self.hosts).map(|host| Arc::from(format!("host-{host}"))).collect(), bootstrap)
             }
+            JoinStyle::Service => (vec![Arc::from(SERVICE)], bootstrap),
         }
     }
 

@@ -26,8 +26,12 @@ pub(crate) fn report(before: &Map, after: &Map, conditions: &Conditions, out: &m
             home.into_iter().chain([slot]).map(|it| map.slot(it).generation.resets()).sum()
         };
         if resets(after) > resets(before) {
+            // A log that continues from an outdated map repeats the counts of the lost one. The
+            // upper bits of a generation tell the two resets apart.
+            let generations = home.into_iter().chain([slot]).map(|it| after.slot(it).generation);
+            let log: u64 = generations.map(|it| it.0 >> 32 << 32).sum();
             for key in (0..KEYS_MAX).filter(|&key| layout.slot_of(key) == slot) {
-                out.push(Output::Reset { key: Key(key), generation: 1 + resets(after) });
+                out.push(Output::Reset { key: Key(key), generation: log + 1 + resets(after) });
             }
         }
     }

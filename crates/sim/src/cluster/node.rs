@@ -9,6 +9,7 @@ mod snapshots;
 pub(crate) mod stall;
 mod stragglers;
 mod surveyor;
+mod write_log;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,7 +18,6 @@ use std::sync::Arc;
 use ringhold_cluster::codec::Encode as _;
 use ringhold_cluster::map::node::{Addresses, Registration};
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{AckMode, BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected, Recovered};
@@ -31,6 +31,7 @@ use ringhold_node::lifecycle::Lifecycle;
 use ringhold_node::namespaces::EvictionPolicy;
 use ringhold_node::stats::Counter;
 use ringhold_shard::invalidation::InvalidationPolls;
+use ringhold_shard::write_log::Scope;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
@@ -117,6 +118,8 @@ pub struct Node {
     leaving: Option<admin::Leaving>,
     /// `None` if the node saves no snapshots.
     snapshots: Option<Box<snapshots::Snapshots>>,
+    /// `None` if it keeps no write log.
+    logging: Option<Box<write_log::Logging>>,
     /// The voters last seen in this node's metadata log.
     voters: Vec<RaftId>,
     /// See [`NodeConfig::is_staggered`]. Client input then waits for a map change or for the next
@@ -183,7 +186,7 @@ impl Node {
             BootstrapParams { cluster: ClusterId(1), hash_seed: HASH_SEED, settings, slots };
         let starting = deployment.map(|deployment| {
             let (identity, recovered) = (identity.clone(), recovered.clone());
-            Box::new(entry::Starting::new(deployment, birth.host, identity, recovered, bootstrap))
+            Box::new(entry::Starting::new(deployment, birth, identity, recovered, bootstrap))
         });
         let origin = match &recovered {
             _ if starting.is_some() => Origin::Join,
@@ -201,6 +204,8 @@ impl Node {
             false => EvictionPolicy::ALL,
         };
         let worker = Worker::new(limit.unwrap_or(memory::LIMIT), policy);
+        let log_scope = config.conditions.log_scope.get();
+        worker.node().write_log.turn_on(log_scope);
         let mut shards = Shards::new(worker.node(), Rc::clone(&config.conditions));
         if config.ack == AckMode::Relaxed {
             shards.enable_journal();
@@ -213,7 +218,8 @@ impl Node {
             surveyor: surveyor::Surveyor::default(),
             stragglers: stragglers::Stragglers::new(birth.seed),
             machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0)
-                .with_clock(Arc::clone(worker.clock())),
+                .with_clock(Arc::clone(worker.clock()))
+                .with_write_log(shards.log_state()),
             system: Now::default(),
             shards,
             ack: config.ack,
@@ -231,6 +237,7 @@ impl Node {
             activating_host: None,
             leaving: None,
             snapshots: config.conditions.has_snapshots.get().then(snapshots::Snapshots::new),
+            logging: (log_scope != Scope::Off).then(write_log::Logging::new),
             voters: Vec::new(),
             is_staggered: config.is_staggered,
             has_exited: false,
@@ -334,10 +341,8 @@ impl Node {
         for output in member_outputs.drain(..) {
             match output {
                 MemberOutput::Connect { connection, address } => {
-                    out.connect(
-                        conn(connection),
-                        peer_address(&address, self.deployment.as_deref()),
-                    );
+                    let address = peer_address(&address, self.deployment.as_deref());
+                    out.connect(conn(connection), address);
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
                 // The simulator does all peer I/O on one thread, so there is no connection to hand
@@ -355,9 +360,7 @@ impl Node {
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames, &self.shards),
                 MemberOutput::Lost { to } => self.worker.lost(to, &self.shards),
                 MemberOutput::ProtocolViolation { from } => {
-                    panic!(
-                        "{from:?} violated the peer protocol, but no simulated node is malicious"
-                    )
+                    panic!("{from:?} violated the peer protocol, but no node is malicious")
                 }
                 MemberOutput::LogViolation { violation } => out.note(|| violation.to_string()),
                 MemberOutput::VersionMismatch { .. } => {
@@ -368,7 +371,7 @@ impl Node {
                 }
                 MemberOutput::Recalled { .. }
                 | MemberOutput::OtherCluster { .. }
-                | MemberOutput::Rejoin { rejoin: Rejoin::Merge { .. } }
+                | MemberOutput::Displaced { .. }
                     if self.deployment.is_none() =>
                 {
                     unreachable!("a run without a deployment has only one cluster")
@@ -377,13 +380,18 @@ impl Node {
                     self.on_recall(now, connection, recall, out);
                 }
                 MemberOutput::OtherCluster { .. } => out.cover("restart.other-cluster"),
-                MemberOutput::TookOver { replicas } => out.cover(match replicas {
-                    Replicas::Kept => "restart.replicas-kept",
-                    Replicas::Discarded => "restart.replicas-discarded",
-                }),
+                MemberOutput::Displaced { .. } => {
+                    out.cover("restart.displaced");
+                    self.abandon_cluster(out);
+                }
+                MemberOutput::RestartedEmpty => out.cover("restart.emptied"),
+                MemberOutput::QuorumGone => {
+                    if let Some(deployment) = &self.deployment {
+                        deployment.stranded.borrow_mut().insert(self.host);
+                    }
+                }
                 MemberOutput::Rejoin { rejoin } => {
-                    let is_merge = rejoin.abandoned().is_some();
-                    out.cover(if is_merge { "restart.merged" } else { "restart.rediscovered" });
+                    out.cover("restart.rediscovered");
                     self.rejoin(rejoin, out);
                 }
                 MemberOutput::Superseded if self.snapshots.is_some() && self.leaving.is_some() => {
@@ -481,6 +489,7 @@ impl Node {
         self.worker.tick(now, &self.shards);
         self.step_machine(now, MemberInput::Tick, out);
         if !self.has_exited {
+            self.step_write_log(now);
             self.step_layouts(now, out);
         }
         self.step_snapshots(now, out);

@@ -1,14 +1,16 @@
 //! The system `cluster-restarts`: the shipped discovery and recovery logic under the restarts that
 //! container platforms cause.
 //!
-//! Each seed draws a [`Deployment`] and up to two scenarios, and the cluster must heal from each
-//! without an operator. While a run has had only one cluster, its history must be linearizable
-//! apart from reported resets, so a takeover that keeps a stale replica fails the seed. Two
-//! clusters promise nothing about their keys, but they must merge.
+//! Each seed draws a [`Deployment`] and up to two scenarios, and the cluster must heal from each,
+//! with an [`operator`] only where a node has lost its directory. While a run has had only one
+//! cluster, its history must be linearizable apart from reported resets, so a recovery that keeps a
+//! stale replica fails the seed. Two clusters promise nothing about their keys, and only a first
+//! node without seeds and without a directory may cause them to run at the same time.
 
 pub mod disks;
 pub mod firewalls;
 pub mod growth;
+mod operator;
 pub mod snapshots;
 pub mod stops;
 
@@ -40,7 +42,7 @@ use crate::world::World;
 /// The entry for `--system`.
 pub const ENTRY: SystemEntry = SystemEntry {
     name: "cluster-restarts",
-    description: "most or all nodes restart, move or bootstrap apart, and must heal by themselves",
+    description: "most or all nodes restart, move or start apart, and must heal",
     is_correct: true,
     make: || Box::new(Restarts::default()),
 };
@@ -51,9 +53,9 @@ const MINIMUMS: &[Minimum] = &[
     minimum("restart.majority", 20),
     minimum("restart.first-node", 5),
     minimum("restart.split-start", 5),
-    minimum("restart.replicas-kept", 5),
-    minimum("restart.replicas-discarded", 3),
-    minimum("restart.merged", 5),
+    minimum("restart.emptied", 5),
+    minimum("restart.forced-alone", 2),
+    minimum("restart.displaced", 1),
 ];
 
 /// Maximum time from a scenario's last action until the cluster is healthy. The longest repair
@@ -231,7 +233,7 @@ impl Restarts {
         Some(script)
     }
 
-    /// Checks that no cluster has two logs with a leader, and that an expected size or data
+    /// Checks that no cluster has two logs with a leader, and that expected nodes or data
     /// directories prevent a second cluster.
     fn check_single_leadership(&self, world: &World) -> Result<(), Anomaly> {
         let leading = world.hosts().iter().filter(|host| !host.is_paused()).filter_map(|host| {
@@ -245,8 +247,8 @@ impl Restarts {
         let clusters: BTreeSet<ClusterId> = logs.iter().map(|log| log.0).collect();
         let deployment = self.deployment();
         let is_guarded =
-            deployment.style == JoinStyle::Service { expected: deployment.hosts as usize };
-        let is_durable = deployment.disks == Disks::All && deployment.style != JoinStyle::FirstNode;
+            deployment.style != JoinStyle::FirstNode || deployment.disks != Disks::None;
+        let is_durable = deployment.disks == Disks::All;
         let is_reformed = self.formed_count.is_some_and(|count| self.clusters.len() > count);
         if logs.len() > clusters.len()
             || is_durable && is_reformed
@@ -335,8 +337,8 @@ fn majority(mut lost: Vec<HostId>, mut survivors: Vec<HostId>, prng: &mut Prng) 
     script
 }
 
-/// The nodes start while no name resolves or the network is split, for up to longer than a
-/// bootstrap waits.
+/// The nodes start while no name resolves or the network is split, for longer than any timeout
+/// of discovery.
 fn split_start(deployment: &Deployment, prng: &mut Prng) -> Script {
     let end_ms = 9500 + prng.below(5000);
     if prng.chance(1, 2) {
@@ -373,16 +375,16 @@ impl System for Restarts {
 
     fn build(&mut self, world: &mut World, mix: &Mix) {
         let (mut prng, hosts) = (Prng::new(mix.seed), mix.nodes);
-        let styles = [1, hosts as usize].map(|expected| JoinStyle::Service { expected });
-        let style = [JoinStyle::FirstNode, styles[0], styles[1]][random_index(&mut prng, 3)];
+        let style =
+            [JoinStyle::FirstNode, JoinStyle::List, JoinStyle::Service][random_index(&mut prng, 3)];
         let disks = [Disks::All, Disks::FirstOnly, Disks::None, Disks::None];
         let disks = disks[random_index(&mut prng, 4)];
         let (style, disks, slots) = match self.has_snapshots() {
             // A lone node serves again only once it has every slot.
             true if self.is_growing() => (JoinStyle::FirstNode, Disks::All, SLOTS),
-            true => (styles[1], Disks::All, SLOTS_FEW),
-            false if self.theme == Theme::Disks => (styles[1], Disks::All, SLOTS_FEW),
-            false if self.theme == Theme::Firewalls => (styles[1], disks, SLOTS_FEW),
+            true => (JoinStyle::Service, Disks::All, SLOTS_FEW),
+            false if self.theme == Theme::Disks => (JoinStyle::Service, Disks::All, SLOTS_FEW),
+            false if self.theme == Theme::Firewalls => (JoinStyle::Service, disks, SLOTS_FEW),
             false => (style, disks, SLOTS_FEW),
         };
         if !self.has_snapshots() {
@@ -419,8 +421,8 @@ impl System for Restarts {
         }
         deployment.nowhere.set(nowhere);
         self.scenarios_left = 1 + prng.below(2);
-        if style == styles[0] && prng.chance(1, 2)
-            || style == styles[1] && self.full.is_none() && prng.chance(1, 6)
+        if style == JoinStyle::List && prng.chance(1, 2)
+            || style == JoinStyle::Service && self.full.is_none() && prng.chance(1, 6)
         {
             world.cover("restart.split-start");
             self.scenarios_left -= 1;
@@ -457,6 +459,9 @@ impl System for Restarts {
             self.perform(world, action);
         }
         self.finish_stops(world);
+        if self.actions.is_empty() && world.now().since(self.acted_at) > operator::DELAY {
+            self.operate(world);
+        }
         let is_healthy = self.is_healthy(world);
         self.full.iter_mut().for_each(|it| it.note_health(is_healthy, world.now()));
         if self.scenarios_left > 0 || !self.actions.is_empty() {

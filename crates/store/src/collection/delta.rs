@@ -18,6 +18,8 @@ use alloc::vec::Vec;
 use core::iter;
 use core::ops::Range;
 
+use ringhold_types::time::UnixTime;
+
 use super::element::{Element, Kind, put_varint, take_varint};
 use super::leaf::PAGE_LEN;
 use super::ordered::Splice;
@@ -147,11 +149,6 @@ impl<'a> Delta<'a> {
         self.edits().filter_map(move |edit| Some(Element::stored(kind, edit.as_put()?)))
     }
 
-    /// Returns the names that [`DeltaWriter::remove`] removed.
-    pub fn removed_names(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.edits().filter_map(|it| if let Edit::Remove(name) = it { Some(name) } else { None })
-    }
-
     /// Returns whether every edit adds or replaces an element.
     #[must_use]
     pub fn only_adds(&self) -> bool {
@@ -162,6 +159,26 @@ impl<'a> Delta<'a> {
     #[must_use]
     pub fn has_deadline(&self) -> bool {
         self.totals.has_deadline
+    }
+
+    /// Returns the delta of a hash with `convert` applied to the deadline of each field.
+    ///
+    /// # Panics
+    ///
+    /// If the delta is for another type.
+    #[must_use]
+    pub fn with_deadlines(&self, convert: impl Fn(UnixTime) -> UnixTime) -> DeltaWriter {
+        assert!(self.kind == Kind::Hash, "only the fields of a hash have deadlines");
+        let mut converted = DeltaWriter::new(self.kind);
+        for edit in self.edits() {
+            if let Edit::Put(element) = edit {
+                let element = Element::stored(self.kind, element);
+                converted.put(Element { deadline: element.deadline.map(&convert), ..element });
+            } else if let Edit::Remove(name) = edit {
+                converted.remove(name);
+            }
+        }
+        converted
     }
 
     #[inline]

@@ -13,7 +13,7 @@ use super::capture::Intent;
 use super::ops::{Found, ITEM_EVACUATIONS};
 use super::{EvictionLimits, Shard, Shortage, Target};
 use crate::collection::{Chunk, Collection, Delta, Garbage, Inverse};
-use crate::entry::{Change, Log, Role, UpdateError};
+use crate::entry::{Change, Log, OldEntry, Role, UpdateError};
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
 use crate::item;
@@ -64,6 +64,7 @@ impl Shard {
         let Some(trees) = entry.trees().filter(|it| it.kind() == delta.kind()) else {
             return Ok(None);
         };
+        log.note_old_entry(Some(OldEntry::of(entry, target.now)));
         // A backup has checked its memory for the whole operation, and must not fail halfway.
         let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
         let (mut reserved, previous) =

@@ -12,8 +12,8 @@ use super::{EVACUATIONS_MAX, EvictionLimits, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
 use crate::collection::Collection;
 use crate::entry::{
-    Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Ranking, Role,
-    UpdateError, Value,
+    Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, OldEntry, Outcome, Put, Ranking,
+    Role, UpdateError, Value,
 };
 use crate::evict::LocatedEntry;
 use crate::handles::{Handles, LargeEntry, LargeValue};
@@ -101,6 +101,7 @@ impl Shard {
         let entry = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
         let is_expired = entry.is_some_and(|entry| entry.item.is_expired(now));
         let decision = decide(entry.filter(|_| !is_expired));
+        log.note_old_entry(entry.map(|entry| OldEntry::of(entry, now)));
         let mut current = found;
         // An expiry outlasts a rollback, so it cannot apply to an entry that the transaction wrote.
         if is_expired

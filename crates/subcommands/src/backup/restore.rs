@@ -142,14 +142,6 @@ fn narrow(
     cluster: &dyn Transport,
     args: &RestoreArgs,
 ) -> anyhow::Result<Option<usize>> {
-    if args.lost_slots {
-        for name in contents.skip_flushed(cluster)? {
-            print_stderr(&format!(
-                "warning: namespace {name:?} is left out, because it was flushed or swapped after \
-                 this backup: restore its later file from the backup directory, if it has one"
-            ));
-        }
-    }
     let slot_count = args.lost_slots.then(|| contents.select_lost(file, cluster)).transpose()?;
     if args.keeps_existing() {
         contents.keep_existing(cluster)?;

@@ -98,7 +98,6 @@ tls-key-file = "{config_dir}/tls.key"
         if seeds == std::slice::from_ref(host) {
             String::new()
         } else if self.hosts.contains(host) {
-            // Fewer than all could form a second cluster beside the one that has grown since.
             format!(
                 "\n# A new cluster forms once this many of these nodes are up.\n\
                  join = {list}\nbootstrap-expect = {}\n",

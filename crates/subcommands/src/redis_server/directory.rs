@@ -106,7 +106,7 @@ fn check_unloaded(place: &Path, settings: &Settings) -> anyhow::Result<()> {
     let backups = place.join(BACKUPS);
     let is_backup = |entry: fs::DirEntry| entry.path().extension().is_some_and(|it| it == "backup");
     let is_restored = settings.restores_backup && settings.backup_dir.as_ref() == Some(&backups);
-    let has_entries = SnapshotDir(place.to_owned()).has_snapshot()
+    let has_entries = SnapshotDir(place.to_owned()).has_entries()
         || !is_restored && backups.read_dir().into_iter().flatten().flatten().any(is_backup);
     let is_unloaded = has_entries
         && (has_own_files(place) || place.join(LOCK).exists())
@@ -119,7 +119,7 @@ fn check_unloaded(place: &Path, settings: &Settings) -> anyhow::Result<()> {
     ensure!(
         !is_unloaded,
         "{} has saved entries that this server would not load, because {cause}. To start without \
-         them, move away the *.snapshot files and the backups there, or give it another --dir",
+         them, move away the *.snapshot and *.writes files and the backups there, or give it another --dir",
         shown(place)
     );
     Ok(())

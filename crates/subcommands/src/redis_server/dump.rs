@@ -5,12 +5,13 @@
 //!   └─────the node has saved──────────▶ the start stops, unless the file is known
 //! ```
 //!
-//! No backup or snapshot is written during the load, so one that is interrupted starts again. From
-//! the load until the renaming, [`PENDING`] lists the files. That tells them from files that have
-//! appeared later, if the node crashes just after its save or cannot rename a mounted file.
+//! No backup, snapshot or write log is written during the load, so one that is interrupted starts
+//! again. From the load until the renaming, [`PENDING`] lists the files. That tells them from files
+//! that have appeared later, if the node crashes just after its save or cannot rename a mounted
+//! file.
 //!
-//! A node that restores no backups never renames them. A start deletes its snapshot, so they are
-//! all that a crash would leave.
+//! A node without a write log that restores no backups never renames them. A start deletes its
+//! snapshot, so they are all that a crash would leave.
 
 mod found;
 mod identity;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use ringhold::Node;
-use ringhold::settings::Settings;
+use ringhold::settings::{Settings, WriteLog};
 use ringhold_control::persistence::{LastSave, last_save};
 use tracing::{info, warn};
 
@@ -57,7 +58,8 @@ impl Plan {
         let files = paths.find()?;
         let backup_dir = config.backup_dir.as_ref().filter(|_| config.restores_backup);
         let mut plan = Self {
-            may_rename: backup_dir.is_some(),
+            may_rename: backup_dir.is_some()
+                || config.snapshot_dir.is_some() && config.write_log != WriteLog::Off,
             directory: config.snapshot_dir.as_ref().or(backup_dir).cloned(),
             handled: files.iter().map(|file| file.path.clone()).collect(),
             ..Self::default()
@@ -102,7 +104,7 @@ impl Plan {
                 .as_ref()
                 .is_some_and(|it| it.is_export && it.cluster.as_ref().is_none_or(is_own)),
             "{file} is newer than the entries that this node has saved, or was copied in since: move \
-             it away to keep those, or move away the *.snapshot files and the backups to load it"
+             it away to keep those, or move away the *.snapshot and *.writes files and the backups to load it"
         );
         warn!(
             "not loading {file}, because this node has a snapshot or backup of its own: delete it, \

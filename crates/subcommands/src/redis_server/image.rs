@@ -39,17 +39,10 @@ pub(super) fn directives(
     let is_bitnami = !overrides.is_empty()
         || all.iter().any(|it| it.name == "save")
         || std::env::current_dir().is_ok_and(|it| it.starts_with("/bitnami"));
-    if is_bitnami && whole.is_empty() && all.iter().chain(&flags).all(|it| it.name != "appendonly")
-    {
-        // Without save points, that image still keeps the entries in its append-only file.
-        all.retain(|it| !is_saving_off(it));
-        problems.warn(if flags.iter().rfind(|it| it.name == "save").is_some_and(is_saving_off) {
-            "Bitnami's default append-only file is not written, and with --save \"\" a restart loses \
-             every key: remove that flag, or accept that with REDIS_AOF_ENABLED=no"
-        } else {
-            "Bitnami's default append-only file is replaced by snapshots and backups, so a crash \
-             loses the latest writes: run three nodes, or accept that with REDIS_AOF_ENABLED=no"
-        });
+    if is_bitnami && whole.is_empty() {
+        // That image keeps an append-only file unless it is told otherwise.
+        let place = Some("the default of Bitnami's image".to_owned());
+        all.insert(0, Directive { name: "appendonly".into(), values: vec!["yes".into()], place });
     }
     all.into_iter().chain(flags).collect()
 }

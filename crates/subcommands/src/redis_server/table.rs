@@ -93,6 +93,8 @@ const RULES: &[(&str, Rule)] = &[
     ("include", Rule::Combined),
     ("port", Rule::Combined),
     ("rename-command", Rule::Combined),
+    ("appendfsync", Rule::Combined),
+    ("appendonly", Rule::Combined),
     ("save", Rule::Combined),
     ("tls-auth-clients", Rule::Combined),
     ("tls-ca-cert-file", Rule::Combined),
@@ -101,15 +103,6 @@ const RULES: &[(&str, Rule)] = &[
     ("tls-port", Rule::Combined),
     ("tls-protocols", Rule::Combined),
     ("unixsocket", Rule::Combined),
-    (
-        "appendonly",
-        only(
-            &["no"],
-            "Ringhold keeps no log of writes on disk, so a crash of its only node loses the writes \
-             since the last backup. Run three nodes to survive a crash, or accept that with \
-             `--appendonly no --save 60 1`, which sets --snapshot-dir and --backup-dir",
-        ),
-    ),
     (
         "cluster-enabled",
         only(&["no"], "nodes form a cluster with --join, and serve its clients on --resp-cluster"),

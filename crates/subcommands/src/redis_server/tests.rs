@@ -139,7 +139,7 @@ fn bind_and_port_0_govern_every_listener() {
 #[test]
 fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
     for (flags, remedy) in [
-        ("--appendonly|yes", "--snapshot-dir"),
+        ("--appendonly|yes|--appendfsync|always", "everysec"),
         ("--replicaof|host|1", "--follow"),
         ("--maxmemory|lots", "256mb"),
         ("--unixsocketperm|999", "octal"),
@@ -160,13 +160,13 @@ fn file_is_read_as_redis_reads_it_and_flags_override_it() {
     let folder = Folder::default();
     let other = folder.write("other", "rename-command FLUSHALL \"\"\nrename-command DEBUG \"\"\n");
     let text = format!(
-        "\u{feff}# comment\r\nPORT 1\r\nrequirepass \"a b\"\r\nappendonly yes\r\ninclude {}\r\n",
+        "\u{feff}# comment\r\nPORT 1\r\nrequirepass \"a b\"\r\ncluster-enabled yes\r\ninclude {}\r\n",
         other.display()
     );
     let path = folder.write("redis.conf", text).display().to_string();
-    check(&format!("ringhold|serve|--config|{path}"), &["appendonly", "line 4"]);
+    check(&format!("ringhold|serve|--config|{path}"), &["cluster-enabled", "line 4"]);
     check(
-        &format!("ringhold|{path}|--appendonly|no|--port|2"),
+        &format!("ringhold|{path}|--cluster-enabled|no|--port|2"),
         &[":2 ", "--requirepass=a b", "--disable-command=flushall "],
     );
     let cycle = folder.write("cycle.conf", "");
@@ -219,7 +219,8 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
         ("REDIS_RDB_POLICY_DISABLED=yes|REDIS_AOF_ENABLED=no", &["!--snapshot-dir", "!error"]),
         ("REDIS_DATA_DIR=missing|REDIS_MASTER_HOST=h", &["!error", "_DATA_DIR", "_MASTER_HOST"]),
         ("REDIS_DISABLE_COMMANDS_FILE=missing", &["error", "REDIS_DISABLE_COMMANDS_FILE"]),
-        ("REDIS_AOF_ENABLED=yes", &["error", "REDIS_AOF_ENABLED"]),
+        ("REDIS_EXTRA_FLAGS=--maxmemory-policy volatile-lru", &["--write-log=all"]),
+        ("REDIS_AOF_ENABLED=yes", &["!error", "--write-log=all"]),
         ("REDIS_EXTRA_FLAGS=--notify-keyspace-events KEAoc", &["events=KEA ", "\"oc\""]),
         ("REDIS_TLS_ENABLED=yes", &["error", "--tls-port"]),
         ("REDIS_EXTRA_FLAGS=--requirepas secret", &["error", "!secret"]),
@@ -272,11 +273,11 @@ fn mounted_file_hides_neither_a_password_nor_saved_entries() {
     with("requirepass ''", "REDIS_PASSWORD=p", &["--requirepass=p ", "REDIS_PASSWORD is set"]);
     with("requirepass f", "REDIS_PASSWORD=p", &["--requirepass=f ", "ignoring REDIS_PASSWORD"]);
     with("requirepass f", "REDIS_OVERRIDES_FILE=missing", &["--requirepass=f "]);
-    with("", "REDIS_EXTRA_FLAGS=--save ''", &["loses every key", "!replaced by"]);
+    with("", "REDIS_EXTRA_FLAGS=--save ''", &["--write-log=all", "--snapshot-dir"]);
     with("save ''", "REDIS_AOF_ENABLED=no", &["!--snapshot-dir"]);
     folder.write("meta", "");
     with("save ''", "REDIS_AOF_ENABLED=no", &["--snapshot-dir", "has saved entries"]);
-    with("", "REDIS_EXTRA_FLAGS=--save ''", &["!--snapshot-dir"]);
+    with("", "REDIS_EXTRA_FLAGS=--save '' --appendonly no", &["!--snapshot-dir"]);
 }
 
 #[test]
@@ -290,10 +291,10 @@ fn mounted_files_override_variables_and_yield_to_flags() {
         folder.arg("")
     );
     let line = format!("{image}|redis-server");
-    check(&line, &["=own ", ":2 ", "timeout=3", "append-only", "--snapshot-dir"]);
-    check(&format!("{line}|--appendonly|no"), &["!append-only", "!--snapshot-dir"]);
+    check(&line, &["=own ", ":2 ", "timeout=3", "--write-log=all", "--snapshot-dir"]);
+    check(&format!("{line}|--appendonly|no"), &["!--write-log", "!--snapshot-dir"]);
     check(&format!("{image}|serve"), &["error", "overrides.conf"]);
     check(&format!("{image}|serve|--password-file|p"), &["!error", "overrides.conf"]);
-    folder.write("valkey/mounted-etc/valkey.conf", "appendonly yes");
+    folder.write("valkey/mounted-etc/valkey.conf", "cluster-enabled yes");
     check(&line, &["error", "valkey.conf, line 1"]);
 }

@@ -281,8 +281,9 @@ impl<'a> Translator<'a> {
         let saves_at_stop = ["shutdown-on-sigterm", "shutdown-on-sigint"]
             .into_iter()
             .any(|name| self.last(name).is_some_and(|it| it.has_word("save")));
+        let is_append_only = self.append_only()?;
         let interval = match &intervals {
-            Some(intervals) if intervals.is_empty() && !saves_at_stop => {
+            Some(intervals) if intervals.is_empty() && !saves_at_stop && !is_append_only => {
                 self.keep_no_files();
                 return Ok(());
             }
@@ -323,7 +324,29 @@ impl<'a> Translator<'a> {
         if is_open("restore-backup") {
             self.set_default("restore-backup", "true");
         }
+        // Redis saves the keys with a TTL too, and no backup is restored beside a write log.
+        let policy = self.last("maxmemory-policy").map(Directive::value).transpose()?;
+        if policy.is_some_and(|name| name.to_string_lossy().to_lowercase().starts_with("volatile"))
+            && surroundings.value("snapshot-dir").is_none_or(|path| path != NO_DIRECTORY)
+        {
+            self.set_default("write-log", "all");
+        }
         Ok(())
+    }
+
+    /// Makes the node log all entries if Redis would, and returns whether it does.
+    fn append_only(&mut self) -> anyhow::Result<bool> {
+        let Some(directive) = self.last("appendonly").filter(|it| !it.has_word("no")) else {
+            return Ok(false);
+        };
+        ensure!(directive.has_word("yes"), directive.error("it takes yes or no"));
+        if let Some(sync) = self.last("appendfsync").filter(|it| it.has_word("always")) {
+            let why = "the write log is synced twice a second: use everysec, and run three nodes \
+                       so that a crash loses no write";
+            return Err(sync.error(why));
+        }
+        self.set_default("write-log", "all");
+        Ok(true)
     }
 
     /// Turns off the directories that `serve` has by default, and `redis-server` has not.

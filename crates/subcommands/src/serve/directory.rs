@@ -119,12 +119,12 @@ pub(super) fn prepare(config: &Settings) -> anyhow::Result<()> {
 
 /// Fails if a node that joins no other would start without the snapshot in its data directory.
 pub(super) fn check_snapshot(config: &Settings) -> anyhow::Result<()> {
-    let has_snapshot = |path: &PathBuf| SnapshotDir(path.clone()).has_snapshot();
+    let has_snapshot = |path: &PathBuf| SnapshotDir(path.clone()).has_entries();
     let Some(data) = config.data_dir.as_ref().filter(|it| has_snapshot(it)) else { return Ok(()) };
     ensure!(
         !config.join.is_empty() || config.snapshot_dir.as_ref().is_some_and(has_snapshot),
-        "snapshot-dir: the snapshot in {} would not be loaded: remove that flag, or move the \
-         *.snapshot file",
+        "snapshot-dir: the entries in {} would not be loaded: remove that flag, or move the \
+         *.snapshot and *.writes files",
         data.display()
     );
     Ok(())
@@ -168,10 +168,10 @@ pub(super) fn set_aside(config: &Settings) -> anyhow::Result<()> {
     let mut files = Vec::from_iter(config.backup_dir.clone().filter(is_restored));
     files.extend(MEMBERSHIP_FILES.iter().chain(&[NAME]).map(|name| data.join(name)));
     files.retain(|it| it.exists());
-    files.extend(SnapshotDir(data.clone()).snapshots());
+    files.extend(SnapshotDir(data.clone()).saved_files());
     move_aside(data, &files)?;
     let Some(snapshots) = &config.snapshot_dir else { return Ok(()) };
-    move_aside(snapshots, &SnapshotDir(snapshots.clone()).snapshots())
+    move_aside(snapshots, &SnapshotDir(snapshots.clone()).saved_files())
 }
 
 fn move_aside(directory: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
@@ -206,6 +206,7 @@ pub(super) fn describe(config: &Settings) -> String {
         Some(snapshots) if snapshots.has_snapshot() => {
             format!("has its cluster, and {} a snapshot", snapshots.0.display())
         }
+        Some(snapshots) if snapshots.has_entries() => "has its cluster and a write log".to_owned(),
         Some(_) | None if has_cluster(data) => "has its cluster, but no snapshot".to_owned(),
         Some(_) | None => "new".to_owned(),
     };

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::Args;
 use ringhold::settings::{
     BootstrapPolicy, ByteCount, ConfigFile, DamagedLogPolicy, Drain, IoUring, MEMORY_MIN,
-    MemoryShare, MemorySource, NodeRole, Settings, machine_memory,
+    MemoryShare, MemorySource, NodeRole, Settings, WriteLog, machine_memory,
 };
 use ringhold_host::text::read_text;
 use ringhold_types::quantity::Size;
@@ -83,6 +83,12 @@ pub(crate) fn settings(args: &ServeArgs) -> anyhow::Result<Settings> {
     rows::store(&given, &mut config);
     normalize(&mut config);
     set_modes(&given, &mut config);
+    if let Some(name) = &given.write_log {
+        let Some(scope) = WriteLog::named(&name.trim().to_ascii_lowercase()) else {
+            bail!("write-log: {name:?} is unknown: use protected, all or off");
+        };
+        config.write_log = scope;
+    }
     config.memory_share = args.memory_percentage();
     set_sizes(&given, &mut config);
     if args.flags.is_on(FORCE_ALONE) {
@@ -92,6 +98,12 @@ pub(crate) fn settings(args: &ServeArgs) -> anyhow::Result<Settings> {
     let is_directory_named = config.data_dir.is_some();
     if args.stand_in.as_redis.is_none() {
         directory::set_defaults(&given, &mut config)?;
+    }
+    if config.write_log != WriteLog::Off
+        && config.snapshot_dir.is_none()
+        && given.write_log.is_some()
+    {
+        bail!("write-log: this node has no directory for it: set --data-dir, or --write-log off");
     }
     // A supervisor that loses patience would kill the node before it has saved its snapshot. But a
     // default directory may vanish with its container, so such a node relies on the hand-over.

@@ -8,7 +8,7 @@ const HEADINGS: [(&str, &str); 7] = [
         "Security",
         "acl- admin allow- audit- disable- insecure password- peer-tls secret- server-name tls-",
     ),
-    ("Snapshots and backups", "backup- data-dir fresh restore- snapshot-"),
+    ("Snapshots and backups", "backup- data-dir fresh restore- snapshot- write-log"),
     ("Listeners", "announce- http memcached peer resp"),
     ("Memory and data", "full- maxmemory- max-value memory notify- protect- replica-reads single-"),
     (

@@ -21,8 +21,8 @@ pub(super) const FRESH: &str = "fresh";
 const SINGLE_USE_FLAGS: [(&str, &str); 2] = [
     (
         FORCE_ALONE,
-        "Start the sole voter from the log in --data-dir although no peer responds. Use once, and \
-         only if the other nodes are gone",
+        "Continue from the log in --data-dir although the sole voter's peers do not respond, or \
+         most voters have lost their logs. Use once, and only if those are gone",
     ),
     (
         FRESH,

@@ -158,7 +158,10 @@ fn backup_that_was_not_restored_outlasts_those_of_the_empty_cache() {
     let folder = Folder::default();
     let dir = folder.arg("backups");
     let flags = ["--backup-dir", &dir, "--backup-keep", "1", "--backup-interval", "0"];
-    let mut node = Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat());
+    let mut node = Server::start(
+        "a",
+        &[&flags[..], &["--data-dir", &folder.arg("a"), "--write-log=off"]].concat(),
+    );
     assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
     node.restart();
     assert!(node.command("DBSIZE") == 0 && node.command("SAVE") == "+OK");
@@ -176,7 +179,10 @@ fn deleted_user_does_not_return_with_a_second_restore() {
         assert_eq!(first.command(command), "+OK");
     }
     drop(first);
-    let mut node = Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat());
+    let mut node = Server::start(
+        "a",
+        &[&flags[..], &["--data-dir", &folder.arg("a"), "--write-log=off"]].concat(),
+    );
     assert!(node.command("GET k") == "v" && node.command("ACL DELUSER old") == 1);
     node.restart();
     assert!(node.command("GET k") == "v" && node.command("ACL DELUSER old") == 0);
@@ -185,15 +191,17 @@ fn deleted_user_does_not_return_with_a_second_restore() {
 /// Starts a lone node that keeps its metadata, and restores the backups of `SAVE`.
 fn restoring(folder: &Folder) -> Server {
     let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "0", "--restore-backup"];
-    Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a")]].concat())
+    Server::start("a", &[&flags[..], &["--data-dir", &folder.arg("a"), "--write-log=off"]].concat())
 }
 
 #[test]
 fn stop_does_not_accept_the_loss_of_a_damaged_backup() {
     let folder = Folder::default();
     let flags = ["--backup-dir", &folder.arg("b"), "--backup-interval", "1h", "--restore-backup"];
-    let mut node =
-        Server::start("a", &[&flags[..], &["--snapshot-dir", &folder.arg("a")]].concat());
+    let mut node = Server::start(
+        "a",
+        &[&flags[..], &["--snapshot-dir", &folder.arg("a"), "--write-log=off"]].concat(),
+    );
     assert!(node.command("SET k v") == "+OK" && node.command("SAVE") == "+OK");
     let path = files_in(&folder.arg("b")).remove(0);
     let intact = fs::read(&path).unwrap();
@@ -278,13 +286,18 @@ fn cluster_serves_again_after_losing_the_node_that_restores_a_late_backup() {
 }
 
 #[test]
-fn end_of_an_import_causes_a_backup() {
+fn save_covers_the_writes_that_the_log_had_yet_to_sync() {
     let folder = Folder::default();
-    let node = restoring(&folder);
-    assert_eq!(node.command("IMPORT BEGIN 7 old:6379 1"), "+OK");
-    // The node has seen the import once it has written a later backup.
-    assert!(node.command("SAVE") == "+OK" && node.command("IMPORT END 7") == "+OK");
-    eventually("there is a second backup", || files_in(&folder.arg("b")).len() > 1);
+    let flags = ["--backup-dir", &folder.arg("backups-@"), "--data-dir", &folder.arg("@")];
+    let mut nodes = Cluster::of_three().production_timeouts().bootstrapped(&flags);
+    for value in ["first", "second", "third"] {
+        nodes[0].pipeline(100, |idx| format!("SET k{idx} {value}"));
+        assert_eq!(nodes[1].command("SAVE"), "+OK");
+        nodes.iter_mut().for_each(|node| node.kill());
+        nodes.iter_mut().for_each(Server::respawn);
+        await_settled(&mut nodes);
+        (0..100).for_each(|idx| assert_eq!(nodes[2].command(&format!("GET k{idx}")), value));
+    }
 }
 
 #[test]
@@ -358,6 +371,7 @@ fn cluster_is_restored_after_a_power_cut_but_not_after_one_crash() {
         "--backup-interval",
         "0",
         "--restore-backup",
+        "--write-log=off",
         "--snapshot-dir",
         &folder.arg("@"),
     ]);
@@ -385,8 +399,11 @@ fn cluster_that_cannot_restore_its_password_serves_nobody() {
     drop(source);
 
     // With a seed and no secret, its peer port would bypass the password.
-    let joining = ["--join", &free_address(), "--bootstrap"];
-    let node = Server::start("a", &[&flags[..], &joining].concat());
+    let peer = free_address();
+    let flags = [&flags[..], &["--join", &peer, "--bootstrap"]].concat();
+    let exe = std::path::Path::new(ringhold_testkit::server::exe());
+    let mut node = Server::spawn(exe, "a", &flags, [&free_address(), &peer]);
+    node.await_banner().unwrap();
     node.await_line("the backup's users cannot be restored");
     for line in ["SET k v", "ACL SETUSER guest on nopass +@all"] {
         assert!(is_error(&Client::connect(&node.resp).request(line), "LOADING"), "{line}");

@@ -78,39 +78,19 @@ fn witness_lets_the_second_node_take_over_from_the_first() {
 
 #[test]
 fn sole_voter_of_two_nodes_restarts_without_data_loss() {
-    let a = Server::start("a", &[]);
+    let folder = Folder::default();
+    let mut a = Server::start("a", &["--data-dir", &folder.arg("a")]);
     let b = Server::start("b", &["--join", &a.peer]);
     let is_replicated_pair =
         |cluster: &Value| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS;
     b.await_cluster(is_replicated_pair);
-    // The survivor becomes the voter and is killed next.
-    let mut nodes = [a, b];
-    nodes[0].put("greeting", "hello");
-    for _ in 0..3 {
-        // A takeover keeps the data only if heartbeats were timely until the exit, and moving slots
-        // is what delays them.
-        nodes[1].await_cluster(|cluster| is_replicated_pair(cluster) && is_even(cluster));
-        nodes[0].restart();
-        nodes.iter().for_each(|node| node.await_value("greeting", "hello"));
-        nodes[0].await_cluster(is_replicated_pair);
-        nodes.swap(0, 1);
-    }
-}
-
-#[test]
-fn sole_voter_that_stalls_before_its_crash_loses_no_data() {
-    let mut a = Server::start("a", &[]);
-    let b = Server::start("b", &["--join", &a.peer]);
-    b.await_cluster(|it| alive_count(it) == 2 && it["replicated"] == SLOTS && is_even(it));
     a.put("greeting", "hello");
-    a.freeze();
-    eventually("the survivor detects that the leader is silent", || {
-        // Without `--confirm`, this only reports whether a takeover is possible.
-        let (_, text) = ringhold(&b, &["cluster", "force-takeover"]);
-        text.contains("confirm=").then_some(()).ok_or(text)
-    });
-    a.restart();
-    b.await_value("greeting", "hello");
+    for _ in 0..3 {
+        b.await_cluster(|cluster| is_replicated_pair(cluster) && is_even(cluster));
+        a.restart();
+        [&a, &b].iter().for_each(|node| node.await_value("greeting", "hello"));
+        a.await_cluster(is_replicated_pair);
+    }
 }
 
 #[test]

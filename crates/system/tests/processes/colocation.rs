@@ -159,6 +159,7 @@ fn restore_spreads_a_prefix_that_was_learned_after_the_backup() {
         "--backup-dir",
         &folder.arg("backups-@"),
         "--restore-backup",
+        "--write-log=off",
         "--data-dir",
         &folder.arg("@"),
     ]);

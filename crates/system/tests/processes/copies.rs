@@ -283,7 +283,14 @@ fn crash_right_after_a_warm_restart_returns_to_the_state_of_the_stop() {
     let (snapshots, backups) = (folder.arg("snapshots"), folder.arg("backups"));
     let mut node = Server::start(
         "a",
-        &["--snapshot-dir", &snapshots, "--backup-dir", &backups, "--restore-backup"],
+        &[
+            "--snapshot-dir",
+            &snapshots,
+            "--backup-dir",
+            &backups,
+            "--restore-backup",
+            "--write-log=off",
+        ],
     );
     for command in ["SET deleted v", "SAVE", "DEL deleted", "SET added v"] {
         node.command(command);

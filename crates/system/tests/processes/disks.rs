@@ -16,7 +16,7 @@ fn node_that_cannot_write_its_log_serves_says_so_and_recovers() {
     std::fs::create_dir(&spare).unwrap();
     let c = Server::start("c", &["--join", &a.peer]);
     b.await_line("cannot write the metadata log");
-    a.await_problems(&["disk-failing"]);
+    a.await_problems(&["disk-failing", "missing-voters"]);
     assert_eq!(b.metric(r#"ringhold_disk_problem{problem="failing"}"#), 1);
     b.put("greeting", "hello");
 

@@ -1,4 +1,4 @@
-//! Tests that node processes form one cluster and heal without an operator.
+//! Tests that node processes form one cluster and heal, or tell the operator what to do.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::path::Path;
 use ringhold_testkit::server::{Server, exe, ringhold};
 use ringhold_testkit::{Client, Cluster, Folder, eventually, free_address};
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::{alive_count, is_healthy};
 
@@ -36,6 +36,16 @@ fn await_one_cluster(nodes: &[Server]) -> Value {
         nodes.iter().for_each(Server::await_ready);
         ids.iter().all(|id| *id == ids[0]).then(|| ids[0].clone())
     })
+}
+
+/// Waits until health says that the cluster can lose a node. A busy host causes other warnings.
+#[track_caller]
+fn await_redundancy(node: &Server) {
+    eventually("the cluster can lose a node", || {
+        let problems = node.json("/v1/cluster/health")["problems"].to_string();
+        let codes = ["joining", "no-quorum", "degraded", "missing-voters"];
+        (!codes.iter().any(|code| problems.contains(code))).then_some(()).ok_or(problems)
+    });
 }
 
 /// Returns the value of `key`, once its slot is served.
@@ -83,218 +93,112 @@ fn waiting_node_rejects_redis_commands_and_stops_on_a_signal_or_timeout() {
 }
 
 #[test]
-fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
+fn bootstrap_expects_every_address_to_join() {
     let peers = [(); 3].map(|()| free_address());
-    let nodes = [1, 2, 0].map(|idx| {
-        let node = spawn(idx, &peers[idx], &["--join", &peers[0], "--bootstrap"]);
-        node.await_line("this node bootstraps one");
-        if idx != 0 {
-            node.put(&format!("from-n{idx}"), "value");
-        }
+    let join = peers.join(",");
+    let (code, log) = spawn(0, &peers[0], &["--join", &join, "--bootstrap-expect=2"]).await_exit();
+    assert!(code != Some(0) && log.contains("is lower than the number of --join"), "{log}");
+
+    let start = |idx: usize| spawn(idx, &peers[idx], &["--join", &join, "--bootstrap"]);
+    let mut nodes = vec![start(0), start(1)];
+    nodes[0].await_line("2 of 3 nodes are up");
+    nodes.push(start(2));
+    await_one_cluster(&nodes);
+}
+
+#[test]
+fn cluster_that_has_just_become_healthy_survives_the_loss_of_its_first_voter() {
+    let mut nodes = spawn_three(None);
+    nodes.iter_mut().for_each(|node| node.await_banner().unwrap());
+    await_redundancy(&nodes[0]);
+    let cluster = nodes[0].json("/v1/cluster");
+    let first = cluster["nodes"][0]["name"].as_str().unwrap()[1..].parse::<usize>().unwrap();
+    nodes[first].kill();
+    keys().for_each(|key| nodes[(first + 1) % 3].put(&key, "value"));
+}
+
+#[test]
+fn used_node_that_its_cluster_misses_stops_and_keeps_its_entries() {
+    let folder = Folder::default();
+    let [mut first, second, third] = Cluster::of_three().joined(&[]);
+    second.put("greeting", "hello");
+    let (name, peer) = ("a", first.peer.clone());
+    let start = |flags: &[&str]| {
+        let directory = ["--data-dir", &folder.arg("a")];
+        let flags = [&directory[..], flags].concat();
+        let mut node = Server::spawn(Path::new(exe()), name, &flags, [&free_address(), &peer]);
+        node.await_banner().unwrap();
         node
-    });
-    await_one_cluster(&nodes);
-    let kept = ["from-n1", "from-n2"].iter().filter(|key| get(&nodes[0], key).is_some()).count();
-    let lost: u64 = nodes.iter().map(|it| it.metric("ringhold_merge_lost_entries_total")).sum();
-    assert!(kept == 1 && lost >= 1, "{kept} kept, {lost} lost");
+    };
+    let others = [&second, &third];
+    others.iter().for_each(|node| node.freeze());
+    first.kill();
+    let mut used = start(&[]);
+    used.put("own", "mine");
+    others.iter().for_each(|node| node.signal(Signal::CONT));
+    let (code, log) = used.await_exit();
+    assert!(code == Some(1) && log.contains("--fresh --join"), "{code:?} {log}");
+
+    others.iter().for_each(|node| node.freeze());
+    let mut alone = start(&[]);
+    alone.await_value("own", "mine");
+    alone.kill();
+    others.iter().for_each(|node| node.signal(Signal::CONT));
+    start(&["--fresh", "--join", &second.peer]).await_value("greeting", "hello");
 }
 
 #[test]
-fn host_with_an_old_snapshot_yields_to_a_larger_cluster_and_saves_its_entries() {
-    let (peers, folder) = ([(); 3].map(|()| free_address()), Folder::default());
-    let snapshots = ["--snapshot-dir", &folder.arg("n0")];
-    let mut lone = spawn(0, &peers[0], &snapshots);
-    lone.await_ready();
-    keys().for_each(|key| lone.put(&key, "old"));
-    lone.signal(Signal::TERM);
-    assert_eq!(lone.await_exit().0, Some(0));
-
-    let flags = ["--join", &peers.join(","), "--bootstrap-expect", "2"];
-    let mut nodes = Vec::from([1, 2].map(|idx| spawn(idx, &peers[idx], &flags)));
-    nodes.iter().for_each(Server::await_ready);
-    nodes[0].put("live", "new");
-    nodes.push(spawn(0, &peers[0], &[&flags[..], &snapshots].concat()));
-    await_one_cluster(&nodes);
-    nodes[2].await_value("live", "new");
-    assert_eq!(keys().find(|key| get(&nodes[0], key).is_some()), None);
-
-    let mut files = std::fs::read_dir(folder.arg("n0")).unwrap().map(|it| it.unwrap().path());
-    let saved = files.find(|it| it.extension().is_some_and(|it| it == "unused")).unwrap();
-    let restore = ["restore", "--keep-existing", saved.to_str().unwrap()];
-    assert_eq!(ringhold(&nodes[0], &restore).0, Some(0));
-    assert_eq!(keys().find(|key| get(&nodes[0], key).is_none()), None);
-}
-
-#[test]
-fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
+fn unused_node_joins_the_cluster_that_recalls_it_late() {
     let mut nodes = Cluster::of_three().joined(&[]);
     nodes[0].put("greeting", "hello");
-    nodes[0].put("own", "overwritten");
-    nodes[0].command("MSET {own}a old {own}b old {own}c old {own}d old");
-    for write in ["RPUSH {own}jobs job", "HSET {own}user name old", "SADD {own}session token"] {
-        nodes[0].command(write);
-    }
-    let id = split_off_first(&mut nodes);
-    nodes[0].put("own", "mine");
-    for write in ["RPUSH {own}jobs a", "LPOP {own}jobs", "SET {own}jobs string"] {
-        nodes[0].command(write);
-    }
-    nodes[0].command("HSET {own}user name new");
-    for write in [
-        "SADD {own}session other",
-        "DEL {own}session",
-        "DEL {own}a",
-        "GETDEL {own}b",
-        "EXPIRE {own}c 0",
-        "SET {own}d new PX 1",
-    ] {
-        nodes[0].command(write);
-    }
-    eventually("the new value has expired", || {
-        nodes[0].command("GET {own}d").is_null() && nodes[0].command("DBSIZE") == 3
-    });
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    nodes[0].await_line("drops its 3 entries");
-    assert_eq!(await_one_cluster(&nodes), id);
-    nodes[0].await_value("greeting", "hello");
-    eventually("the old values are gone", || {
-        nodes[1].command("EXISTS own {own}user {own}session {own}a {own}b {own}c {own}d") == 0
-    });
-    assert_eq!(nodes[1].command("LLEN {own}jobs"), 1);
-    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 3);
-}
-
-/// Sends commands on one connection, and returns their replies.
-fn run(node: &Server, lines: &str) -> Value {
-    let mut client = Client::connect(&node.resp);
-    Value::from_iter(lines.split("; ").map(|line| client.request(line)))
-}
-
-/// Makes the first node start a cluster of its own. Returns the id of the others' cluster.
-fn split_off_first(nodes: &mut [Server]) -> Value {
-    let id = await_one_cluster(nodes);
+    let id = await_one_cluster(&nodes);
     nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
-    id
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    nodes[0].await_line("this unused node leaves its cluster");
+    assert_eq!(await_one_cluster(&nodes), id);
+    nodes[0].await_value("greeting", "hello");
 }
 
 #[test]
-fn merge_sets_aside_a_collection_that_lost_more_elements_than_were_recorded() {
-    let mut nodes = Cluster::of_three().joined(&[]);
-    run(&nodes[0], "SELECT 1; SET kept 1");
-    nodes[0].request_until("PUT /v1/ns/db1", r#"{"eviction":false}"#, |status, _| status == 200);
-    // These exhaust the part of the record that all namespaces share.
-    let deletions = String::from_iter((0..2000).map(|it| format!("DEL {it:0300} {it}; ")));
-    let fill = String::from_iter((0..2000).map(|it| format!("ZADD big 1 {it:01000}; ")));
-    run(&nodes[0], &format!("{fill}ZADD other 1 a; SELECT 1; {fill}ZADD other 1 a"));
-    let id = split_off_first(&mut nodes);
-    run(
-        &nodes[0],
-        &format!("{fill}ZPOPMIN big 2000; SELECT 2; {deletions}SELECT 1; {fill}ZPOPMIN big 2000"),
-    );
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    assert_eq!(await_one_cluster(&nodes), id);
-    eventually("the node serves", || nodes[0].command("ZCARD other") == 1);
-    for db in 0..2 {
-        let replies = run(&nodes[0], &format!("SELECT {db}; EXISTS big other; KEYS *:unmerged-*"));
-        assert_eq!(replies[1], 1);
-        assert!(replies[2][0].as_str().unwrap().starts_with("{big}:"), "{replies}");
+fn two_clusters_that_find_each_other_report_it_and_keep_serving() {
+    let peers = [(); 2].map(|()| free_address());
+    let folder = Folder::default();
+    let start = |flags: &[&str]| {
+        let directory = ["--data-dir", &folder.arg("n0")];
+        let mut node = spawn(0, &peers[0], &[&directory[..], flags].concat());
+        node.await_banner().unwrap();
+        node
+    };
+    start(&[]).stop();
+    let one = start(&["--join", &peers.join(","), "--bootstrap"]);
+    let mut other = spawn(1, &peers[1], &[]);
+    other.await_banner().unwrap();
+    for node in [&one, &other] {
+        node.await_problems(&["two-clusters"]);
+        node.put("key", "value");
     }
 }
 
 #[test]
-fn merge_without_eviction_sets_older_keys_aside_after_unrecorded_deletions() {
-    let mut nodes = Cluster::of_three().joined(&[]);
-    nodes[0]
-        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
-    run(&nodes[0], "SET deleted old; RPUSH jobs a");
-    let id = split_off_first(&mut nodes);
-    let deletions = String::from_iter((0..2000).map(|it| format!("DEL {{deleted}}{it}; ")));
-    run(&nodes[0], &format!("{deletions}DEL deleted"));
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    assert_eq!(await_one_cluster(&nodes), id);
-    eventually("the node serves", || nodes[0].command("DBSIZE") == 2);
-    assert_eq!(nodes[0].command("EXISTS deleted jobs"), 0);
-    let aside = nodes[0].command("KEYS {jobs}:unmerged-*");
-    assert_eq!(nodes[0].command(&format!("LPOP {}", aside[0].as_str().unwrap())), "a");
-}
-
-#[test]
-fn merge_without_eviction_keeps_the_keys_that_are_unlike_the_expired_ones() {
-    let mut nodes = Cluster::of_three().joined(&[]);
-    nodes[0]
-        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
-    run(&nodes[0], "SET {lock}1999 old; RPUSH jobs a");
-    let id = split_off_first(&mut nodes);
-    run(
-        &nodes[0],
-        &Vec::from_iter((0..2000).map(|it| format!("SET {{lock}}{it} 1 PX 1"))).join("; "),
-    );
-    eventually("the locks expire", || nodes[0].command("DBSIZE") == 0);
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    assert_eq!(await_one_cluster(&nodes), id);
-    eventually("the node serves", || nodes[0].command("LLEN jobs") == 1);
-    assert_eq!(nodes[0].command("EXISTS {lock}1999"), 0);
-}
-
-#[test]
-fn merge_repeats_flushes_and_removals_before_the_node_serves_again() {
-    let mut nodes = Cluster::of_three().production_timeouts().joined(&[]);
-    run(&nodes[0], "SADD set a b; ZADD zset 1 a 2 b 3 c; RPUSH list a b; HSET hash a 1 b 2");
-    run(&nodes[0], "SADD stored a; MSET page:1 old other old");
-    run(&nodes[0], "SELECT 1; RPUSH flushed a; SELECT 2; SET unrecorded old; RPUSH jobs a");
-    nodes[0].request_until("PUT /v1/ns/db3", r#"{"eviction":false}"#, |status, _| status == 200);
-    run(&nodes[0], "SELECT 3; HSET record a old b old");
-    let id = split_off_first(&mut nodes);
-    run(&nodes[0], "SREM set a; ZREM zset a; ZADD zset 9 b; LREM list 0 a");
-    run(&nodes[0], "HDEL hash a; SADD new x; SUNIONSTORE stored new");
-    run(&nodes[0], "SELECT 1; MULTI; FLUSHDB; EXEC; SELECT 3; HSET record a new; SREM later a");
-    nodes[0].request_until("DELETE /v1/keys?prefix=page:", "", |status, _| status == 200);
-    let filler = format!("DEL {{unrecorded}}{}; ", "x".repeat(1000)).repeat(2000);
-    run(&nodes[0], &format!("SELECT 2; {filler}DEL unrecorded"));
-    nodes[0].freeze();
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    eventually("the others serve", || run(&nodes[1], "SELECT 3; SADD later a")[1].is_number());
-    nodes[0].signal(Signal::CONT);
-    assert_eq!(await_one_cluster(&nodes), id);
-    nodes[0].await_value("other", "old");
-    assert_eq!(
-        run(&nodes[0], "SMEMBERS set; ZRANGE zset 0 -1; LRANGE list 0 -1; HKEYS hash"),
-        json!([["b"], ["c"], ["b"], ["b"]])
-    );
-    assert_eq!(
-        run(&nodes[0], "EXISTS stored page:1; SELECT 1; DBSIZE; SELECT 2; EXISTS unrecorded jobs"),
-        json!([0, "+OK", 0, "+OK", 1])
-    );
-    assert_eq!(run(&nodes[0], "SELECT 3; HKEYS record; SCARD later"), json!(["+OK", ["b"], 1]));
-}
-
-#[test]
-fn merge_brings_back_no_element_that_was_popped_or_has_expired() {
-    let mut nodes = Cluster::of_three().joined(&[]);
-    nodes[0]
-        .request_until("PUT /v1/ns/default", r#"{"eviction":false}"#, |status, _| status == 200);
-    run(&nodes[0], "ZADD due 1 a 2 b 3 c 4 d 5 kept; SADD set a b kept; HSET hash a 1 b 1 kept 1");
-    run(&nodes[0], "ZADD brief 1 a; ZADD from 1 a; ZADD to 1 b; SELECT 1; RPUSH trimmed a b");
-    let id = split_off_first(&mut nodes);
-    run(
-        &nodes[0],
-        "ZADD due 6 a 7 b 8 c 9 d; ZPOPMIN due; BZPOPMAX due 1; ZMPOP 1 due MIN COUNT 9",
-    );
-    run(&nodes[0], "SADD set a b; SMOVE set other a; SPOP set; ZADD brief 2 a; PEXPIRE brief 1");
-    run(&nodes[0], "HSETEX hash PXAT 1 FIELDS 1 c 2");
-    run(&nodes[0], "HSET hash a 2 b 2; HPEXPIRE hash 0 FIELDS 1 a; HPEXPIRE hash 1 FIELDS 1 b");
-    run(&nodes[0], "ZADD from 2 a; RENAME from to; SELECT 1; LTRIM trimmed 0 0");
-    eventually("both expire", || run(&nodes[0], "HLEN hash; ZCARD brief") == json!([0, 0]));
-    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
-    assert_eq!(await_one_cluster(&nodes), id);
-    eventually("the node serves", || nodes[0].command("ZSCORE due kept") == "5");
-    assert_eq!(
-        run(&nodes[0], "ZRANGE due 0 -1; SMEMBERS set; HKEYS hash; EXISTS brief from to"),
-        json!([["kept"], ["kept"], ["kept"], 0])
-    );
-    assert_eq!(run(&nodes[0], "SELECT 1; EXISTS trimmed; DBSIZE"), json!(["+OK", 0, 1]));
-    nodes[0].await_line("entries may be outdated");
+fn new_node_takes_the_share_of_a_removed_one_which_itself_returns_as_a_standby() {
+    let folder = Folder::default();
+    let [first, _second, mut third] = Cluster::of_three().joined(&[]);
+    let peer = third.peer.clone();
+    let replace = |node: &mut Server| {
+        node.kill();
+        eventually("the node is removed", || {
+            ringhold(&first, &["node", "remove", "c", "--dead"]).0 == Some(0)
+        });
+        let flags = ["--join", &first.peer, "--data-dir", &folder.arg("c")];
+        *node = Server::spawn(Path::new(exe()), "c", &flags, [&free_address(), &peer]);
+        node.await_banner().unwrap();
+        let cluster = node.await_cluster(|cluster| alive_count(cluster) == 3);
+        cluster["nodes"][2]["state"].clone()
+    };
+    assert_eq!(replace(&mut third), "active");
+    await_redundancy(&first);
+    assert_eq!(replace(&mut third), "standby");
 }
 
 #[test]
@@ -310,16 +214,51 @@ fn nodes_with_data_directories_return_at_new_addresses() {
 }
 
 #[test]
-fn two_of_three_restart_without_data_directories() {
+fn cache_without_data_directories_restarts_empty_after_losing_its_quorum() {
     let mut nodes = spawn_three(None);
     let id = await_one_cluster(&nodes);
     keys().for_each(|key| nodes[2].put(&key, &key));
     nodes[..2].iter_mut().for_each(|node| node.kill());
     nodes[..2].iter_mut().for_each(Server::respawn);
-    nodes[2].await_line("this node takes over");
+    nodes[2].await_line("the cluster restarts empty");
     assert_eq!(await_one_cluster(&nodes), id);
     assert!(nodes[0].metric("ringhold_cluster_slot_resets_total") > 0);
-    assert!(keys().all(|key| get(&nodes[0], &key).is_none_or(|value| value == key)));
+    assert!(keys().all(|key| get(&nodes[0], &key).is_none()));
+}
+
+#[test]
+fn entries_that_may_not_be_evicted_wait_for_a_forced_takeover() {
+    let mut nodes = spawn_three(None);
+    nodes.iter_mut().for_each(|node| node.await_banner().unwrap());
+    let id = await_one_cluster(&nodes);
+    await_redundancy(&nodes[2]);
+    keys().for_each(|key| assert_eq!(nodes[2].command(&format!("SET {key} job")), "+OK"));
+    nodes[..2].iter_mut().for_each(|node| node.kill());
+    nodes[..2].iter_mut().for_each(Server::respawn);
+    nodes[2].await_line("so the cluster waits");
+    let force = ["cluster", "force-takeover", "--confirm", id.as_str().unwrap()];
+    assert_eq!(ringhold(&nodes[2], &force).0, Some(0));
+    assert_eq!(await_one_cluster(&nodes), id);
+    assert!(keys().any(|key| get(&nodes[2], &key).is_some()));
+}
+
+#[test]
+fn last_data_directory_continues_only_when_forced() {
+    let (data, lost) = (Folder::default(), Folder::default());
+    let nodes = spawn_three(Some(&data));
+    let id = await_one_cluster(&nodes);
+    await_redundancy(&nodes[0]);
+    let peers = nodes.each_ref().map(|node| node.peer.clone());
+    drop(nodes);
+    let start = |idx: usize, folder: &Folder, flags: &[&str]| {
+        let common = ["--join", &peers.join(","), "--data-dir", &folder.arg(&idx.to_string())];
+        spawn(idx, &peers[idx], &[&common[..], flags].concat())
+    };
+    let mut nodes = [start(0, &data, &[]), start(1, &lost, &[]), start(2, &lost, &[])];
+    nodes[0].await_line("once with --force-alone");
+    nodes[0].kill();
+    nodes[0] = start(0, &data, &["--force-alone"]);
+    assert_eq!(await_one_cluster(&nodes), id);
 }
 
 #[test]
@@ -337,9 +276,9 @@ fn survivor_that_missed_writes_does_not_bring_old_values_back() {
 }
 
 #[test]
-fn survivor_saves_the_entries_that_its_takeover_discards() {
+fn survivor_saves_the_entries_that_an_empty_restart_discards() {
     let (peers, folder) = ([(); 2].map(|()| free_address()), Folder::default());
-    let mut older = spawn(0, &peers[0], &["--join", &peers[1], "--bootstrap"]);
+    let mut older = spawn(0, &peers[0], &[]);
     older.await_ready();
     let younger =
         spawn(1, &peers[1], &["--join", &peers[0], "--backup-dir", &folder.arg("backups")]);
@@ -348,7 +287,7 @@ fn survivor_saves_the_entries_that_its_takeover_discards() {
     older.freeze();
     younger.await_line("cannot reach");
     older.kill();
-    older.respawn();
+    let _older = spawn(0, &peers[0], &["--join", &peers[1]]);
     let line = younger.await_line("the dropped entries are kept as");
     assert!(keys().all(|key| get(&younger, &key).is_none()));
     let path = line.split([' ', ':']).find(|it| it.ends_with(".unused")).unwrap();
@@ -376,11 +315,8 @@ fn member_without_a_log_waits_for_the_voter_instead_of_bootstrapping() {
     let peers = [(); 2].map(|()| free_address());
     let mut nodes = [0, 1].map(|idx| {
         let dir = format!("{}/{idx}", data.display());
-        let node = spawn(
-            idx,
-            &peers[idx],
-            &["--join", &peers.join(","), "--bootstrap", "--data-dir", &dir],
-        );
+        let join = peers[..=idx].join(",");
+        let node = spawn(idx, &peers[idx], &["--join", &join, "--bootstrap", "--data-dir", &dir]);
         node.await_line("try: curl");
         node
     });

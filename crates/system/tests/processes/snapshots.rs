@@ -66,10 +66,10 @@ pub(crate) fn check_filled(node: &Server) {
 }
 
 #[test]
-fn planned_restart_is_warm_and_a_crash_brings_nothing_back() {
+fn planned_restart_is_warm_and_a_crash_without_a_log_brings_nothing_back() {
     let folder = Folder::default();
     let dir = folder.arg("one");
-    let mut nodes = [Server::start("a", &["--snapshot-dir", &dir])];
+    let mut nodes = [Server::start("a", &["--snapshot-dir", &dir, "--write-log=off"])];
     fill(&nodes[0]);
     stop(&mut nodes);
     let ([node], path) = (&mut nodes, file_in(&dir, ".snapshot").unwrap());
@@ -179,7 +179,7 @@ fn stop_is_refused_only_if_the_compressed_snapshot_does_not_fit() {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
     let folder = Folder::default();
-    let mut node = Server::start("a", &["--snapshot-dir", &folder.arg("a")]);
+    let mut node = Server::start("a", &["--snapshot-dir", &folder.arg("a"), "--write-log=off"]);
     node.pipeline(100, |idx| format!("SETRANGE k{idx} 99999 v"));
     let limit = Rlimit { current: Some(4 << 20), maximum: Some(4 << 20) };
     prlimit(Pid::from_raw(node.id().cast_signed()), Resource::Fsize, limit).unwrap();

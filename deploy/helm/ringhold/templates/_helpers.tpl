@@ -98,13 +98,13 @@ templates read newer values as `(.Values.a).b`, which accepts a missing `a`, and
 {{/*
 The size of each volume. Kubernetes refuses to change it, so `auto` follows the memory only if Helm
 sees that the StatefulSet does not exist. `helm template` cannot see that, and always gets 1Gi.
-Twice the memory leaves space for the metadata log, /tmp and some growth.
+A write log takes up to three times the memory, and a snapshot or a recovery needs one more copy.
 */}}
 {{- define "ringhold.storageSize" -}}
 {{- $size := .Values.storage.size | default "auto" -}}
 {{- if eq $size "auto" -}}
 {{- $size = "1Gi" -}}
-{{- $gibibytes := divf (include "ringhold.memoryBytes" .) 1073741824 | mulf 2 | ceil | int -}}
+{{- $gibibytes := divf (include "ringhold.memoryBytes" .) 1073741824 | mulf 4 | ceil | int -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringhold.name" .) -}}
 {{- $size = (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
 {{- else -}}

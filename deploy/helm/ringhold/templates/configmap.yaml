@@ -5,6 +5,6 @@ metadata:
   name: {{ include "ringhold.name" . }}
   {{- include "ringhold.metadata" (dict "root" .) | nindent 2 }}
 data:
-  RINGHOLD_BOOTSTRAP_EXPECT: {{ div (include "ringhold.nodes" .) 2 | add1 | quote }}
+  RINGHOLD_BOOTSTRAP_EXPECT: {{ include "ringhold.nodes" . | quote }}
   # The hook of the next change reads this, because a stopped cluster cannot report its size.
   CHART_NODES: {{ include "ringhold.nodes" . | quote }}

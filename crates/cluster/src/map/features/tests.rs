@@ -1,5 +1,7 @@
 //! The commands of feature versions 3 to 6.
 
+mod write_logs;
+
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::node::Weight;
 
@@ -117,7 +119,7 @@ fn version_5_needs_every_member_and_includes_version_4() {
     assert_eq!((map.feature_version(), map.sentinel_ports(by.node)), (5, ports));
     assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 4), upgraded);
     assert!(
-        map.flushes().linked.contains(NamespaceId(15)),
+        map.flushes().linked != crate::map::flushes::Links::default(),
         "the old release has recorded no links"
     );
 }

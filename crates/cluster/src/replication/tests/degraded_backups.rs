@@ -109,7 +109,7 @@ fn reply_to(message: &Message) -> Option<Message> {
         return None;
     };
     let body = Body::Ack { epoch: Epoch(1), sid, seq: Seq(seq) };
-    Some(Message { slot: message.slot, body })
+    Some(Message::new(message.slot, body))
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn transfer_restarts_after_the_target_runs_out_of_memory() {
         if begun.is_empty() || ms > 700 {
             replicas.transfer(at(ms), &mut 1, store, &mut out);
         }
-        for (to, Message { slot: of, body }) in std::mem::take(&mut out.messages) {
+        for (to, Message { slot: of, body, .. }) in std::mem::take(&mut out.messages) {
             if let Body::TransferStart { sid, .. } = body
                 && (to, of) == (member, slot)
             {
@@ -194,7 +194,7 @@ fn transfer_restarts_after_the_target_runs_out_of_memory() {
         }
         if ms == 700 {
             let body = Body::GaveUp { sid: begun[0].1 };
-            replicas.receive(at(ms), member, &Message { slot, body }, store, &mut out);
+            replicas.receive(at(ms), member, &Message::new(slot, body), store, &mut out);
         }
     }
     let times: Vec<u64> = begun.iter().map(|(ms, _)| *ms).collect();
@@ -227,7 +227,7 @@ fn backup_without_memory_waits_and_then_gives_up() {
     };
     let mut send = |ms: u64, has_memory: bool, body: Body| {
         store.has_memory = has_memory;
-        replicas.receive(at(ms), FIRST_MEMBER, &Message { slot, body }, store, &mut out);
+        replicas.receive(at(ms), FIRST_MEMBER, &Message::new(slot, body), store, &mut out);
         let reply = std::mem::take(&mut out.messages).pop();
         reply.map(|(_, message)| message.body)
     };
@@ -257,7 +257,7 @@ fn invalid_replica_serves_after_resign_and_reset_in_one_map() {
     replicas.set_view(at(0), view_of(&map, me), store, out);
     let (epoch, generation) = (Epoch(1), Generation(1));
     let body = Body::TransferStart { epoch, generation, sid: 1, ver: map.idx, transfer_id };
-    replicas.receive(at(0), FIRST_MEMBER, &Message { slot, body }, store, out);
+    replicas.receive(at(0), FIRST_MEMBER, &Message::new(slot, body), store, out);
     let mut decide = |command: &dyn Fn(Batch) -> Command| {
         let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: map.idx };
         map.apply(MapIdx(map.idx.0 + 1), 1, &[command(batch)]);

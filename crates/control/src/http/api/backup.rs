@@ -40,7 +40,6 @@ pub(crate) async fn manifest(call: Call<'_>) -> Result<Reply, Problem> {
     // A backup must fail at a namespace that it cannot read, rather than leave it out.
     if !is_allowed(Permission::Backup) {
         manifest.namespaces.retain(|it| state.shows_namespace(name_of(it), parts));
-        manifest.flushes.retain(|name, _| state.shows_namespace(name, parts));
         manifest
             .unset
             .iter_mut()

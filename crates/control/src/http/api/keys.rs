@@ -10,8 +10,8 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringhold_node::commands::keys::keyspace::{ScanCursor, ScanPosition, walk};
+use ringhold_shard::Key;
 use ringhold_shard::access::Access;
-use ringhold_shard::{Key, deletions};
 use ringhold_store::entry::Decision;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -28,6 +28,7 @@ use crate::http::server::read_body::ReceivedBody;
 use ringhold_client::bodies::{KeyField, KeyPage};
 use ringhold_host::clock::Clock;
 use ringhold_server::shared::Shared;
+use ringhold_shard::write_log::Brake;
 
 /// Default and maximum number of keys on a page.
 const PAGE_KEYS: u64 = 100;
@@ -162,6 +163,10 @@ pub(crate) async fn clear(call: Call<'_>) -> Result<Reply, Problem> {
     if state.shared.node.loading.is_blocking() {
         return Err(Problem::not_served());
     }
+    if state.shared.node.write_log.state.brake() == Brake::Refuse {
+        let detail = "the write log takes no writes: free or repair the disk of --snapshot-dir";
+        return Err(Problem::new(507, "no-room", detail));
+    }
     let subject = Subject::Keys { namespace: name, prefix: prefix.clone() };
     let operation =
         state.operations.begin(subject, state.now()).ok_or_else(Problem::too_many_operations)?;
@@ -171,37 +176,23 @@ pub(crate) async fn clear(call: Call<'_>) -> Result<Reply, Problem> {
         .get_all("prefer")
         .iter()
         .any(|preference| preference.to_str().is_ok_and(|text| text.contains("respond-async")));
-    let has_ended = !is_async
-        && match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await {
-            Ok(Ok(Err(problem))) => return Err(problem),
-            result => result.is_ok(),
-        };
+    let has_ended = !is_async && tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();
     Ok(operation.reply(has_ended, state.now()))
 }
 
-async fn run_clear(
-    state: Arc<State>,
-    operation: Arc<Operation>,
-    id: NamespaceId,
-    prefix: Vec<u8>,
-) -> Result<(), Problem> {
+async fn run_clear(state: Arc<State>, operation: Arc<Operation>, id: NamespaceId, prefix: Vec<u8>) {
     let Shared { shards, node, .. } = &*state.shared;
     let is_complete = match shards.is_routed() {
         true => clear_cluster_keys(&state, &operation, id, &prefix).await,
         false => clear_in_steps(&state.shared, &operation, id, &prefix, state.clock()).await,
     };
-    let mut saved = Ok(());
-    if is_complete && prefix.is_empty() {
-        saved = state.save_flush(id, &node.namespaces.name_of(id)).await;
-    } else if is_complete {
-        shards.write(0).deletions().note(id, deletions::Subject::Prefix, &prefix, state.now());
-        node.save_soon();
-    }
-    if is_complete && saved.is_ok() {
+    if is_complete {
+        if prefix.is_empty() {
+            node.note_flush();
+        }
         operation.complete();
     }
     operation.end(state.now());
-    saved
 }
 
 /// Builds the response for a page of keys, with the cursor of the next page.

@@ -352,7 +352,7 @@ fn replication(shared: &Shared, out: &mut Families) {
 /// Adds the figures that also exist while the node is not a member.
 fn membership(shared: &Shared, now: Now, out: &mut Families) {
     let status = &shared.status;
-    let (view, voters, rejoins) = (status.view(), status.voter_status(), status.rejoin_counts());
+    let (view, voters, rejoins) = (status.view(), status.voter_status(), status.rejoin_count());
     out.gauge("cluster_quorum_lost", "1 if this node is not a member or cannot reach a quorum.")
         .set(!view.as_ref().is_some_and(|view| view.has_quorum(now.instant)));
     out.gauge("cluster_missing_voters", "Voters that are dead. Reported only by voters.")
@@ -372,9 +372,7 @@ fn membership(shared: &Shared, now: Now, out: &mut Families) {
     out.gauge("raft_applied_index", "Index of the cluster map that this node has applied.")
         .set(shared.node.latest_view.idx());
     out.counter("rejoins", "Times that this node dropped its entries and joined a cluster again.")
-        .set(rejoins.rejoins);
-    out.counter("merge_lost_entries", "Entries dropped when this cluster merged into another.")
-        .set(rejoins.lost_entries);
+        .set(rejoins);
     out.counter("peer_violations", "Peer messages that violated the protocol.")
         .set(status.violations());
 }

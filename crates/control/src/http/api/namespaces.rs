@@ -53,7 +53,7 @@ pub(crate) async fn delete_namespace(call: Call<'_>) -> Result<Reply, Problem> {
     let is_gone = |map: &Map| map.namespaces().all(|(known, _)| known != id);
     state.propose(&Command::DropNamespace { namespace: id }, is_gone).await?;
     drop_from(&state.shared.shards, id);
-    state.save_flush(id, name).await?;
+    state.shared.node.note_flush();
     end_import_into(state, id).await;
     Ok(no_content())
 }

@@ -11,9 +11,6 @@ use super::findings::{
 use ringhold_client::bodies::HealthStatus as Status;
 use ringhold_server::status::DiskProblem;
 
-/// From this many nodes on, a survivor cannot prove that its replicas are current.
-const UNPROVABLE_NODES_MIN: usize = 17;
-
 /// One kind of problem.
 pub(super) struct Rule {
     pub(super) code: &'static str,
@@ -39,6 +36,19 @@ pub(super) const RULES: &[Rule] = &[
         meaning: "The node is not a member of a cluster.",
         detect: |it| (it.alive_count == 0).then(|| "This node is not in a cluster yet.".into()),
         remedy: "Its log says why. Check --join, the cluster secret and the peer port.",
+    },
+    Rule {
+        code: "two-clusters",
+        status: Status::Critical,
+        alert: Some(("TwoClusters", 1)),
+        meaning: "Two running clusters have found each other, and may serve the same clients.",
+        detect: |it| {
+            let addresses = it.all(|it| &it.other_clusters).join(", ");
+            (!addresses.is_empty()).then(|| format!("Another cluster runs at {addresses}.").into())
+        },
+        remedy: "Restart the nodes of the unwanted cluster with --fresh and --join. If both are \
+                 wanted, correct --join, and run `ringhold node remove NAME --dead` for a node \
+                 that has moved.",
     },
     Rule {
         code: "no-quorum",
@@ -71,7 +81,7 @@ pub(super) const RULES: &[Rule] = &[
         code: "loading",
         status: Status::Critical,
         alert: Some(("Loading", 15)),
-        meaning: "A snapshot or a backup is being loaded.",
+        meaning: "A snapshot, a write log or a backup is being loaded.",
         detect: |it| it.is_loading.then(|| "The cluster is loading its entries from disk.".into()),
         remedy: "Read the logs of the nodes. They show the progress, or what the load waits for.",
     },
@@ -95,6 +105,17 @@ pub(super) const RULES: &[Rule] = &[
         detect: |it| some(it.silent_slots, "slot has", "slots have", "no responsive replica"),
         remedy: "Restore the unresponsive nodes. Entries that may not be evicted wait for them \
                  until you run `ringhold node remove NAME --dead --force`.",
+    },
+    Rule {
+        code: "write-log-failed",
+        status: Status::Critical,
+        alert: Some(("WriteLogFailed", 1)),
+        meaning: "Writes are refused, because no disk takes their log.",
+        detect: |it| {
+            let state = "refusing writes, because no disk takes their log";
+            nodes_are(&it.nodes_with(|it| it.storage.is_log_failing), state)
+        },
+        remedy: "Free some space in --snapshot-dir on NAME, or repair its disk.",
     },
     Rule {
         code: "writes-lost",
@@ -241,8 +262,15 @@ pub(super) const RULES: &[Rule] = &[
         code: "missing-voters",
         status: Status::Warning,
         alert: Some(("VotersMissing", 10)),
-        meaning: "A voter is dead and has not been replaced.",
-        detect: |it| some(it.missing_voters, "voter is", "voters are", "missing"),
+        meaning: "A voter is dead and has not been replaced, or has yet to be added.",
+        detect: |it| {
+            some(it.missing_voters, "voter is", "voters are", "missing").or_else(|| {
+                let finding = Finding::from("The cluster is still adding its voters.");
+                let remedy = Some("Stop no node until it has finished.".to_owned());
+                let is_adding = it.conditions.values().any(|it| it.awaits_voters);
+                is_adding.then_some(Finding { remedy, ..finding })
+            })
+        },
         remedy: "Start another node, or a witness, to keep a quorum through the next failure.",
     },
     Rule {
@@ -394,6 +422,17 @@ pub(super) const RULES: &[Rule] = &[
         remedy: "Check that a node with --backup-dir is running, or raise --backup-interval.",
     },
     Rule {
+        code: "write-log-stalled",
+        status: Status::Warning,
+        alert: Some(("WriteLogStalled", 5)),
+        meaning: "The disk of a write log is full or slow, so its slots have one log fewer.",
+        detect: |it| {
+            let nodes = it.nodes_with(|it| it.storage.is_log_stalled && !it.storage.is_log_failing);
+            nodes_are(&nodes, "behind with the write log")
+        },
+        remedy: "Check the free space and the speed of the disk with --snapshot-dir on NAME.",
+    },
+    Rule {
         code: "no-snapshots",
         status: Status::Warning,
         alert: Some(("NoSnapshots", 15)),
@@ -408,15 +447,13 @@ pub(super) const RULES: &[Rule] = &[
         code: "no-data-dir",
         status: Status::Warning,
         alert: Some(("NoDataDir", 15)),
-        meaning: "A cluster of 2, or of 17 or more nodes, runs without a data directory.",
+        meaning: "A cluster of two nodes runs without a data directory.",
         detect: |it| {
             let is_pair = it.alive_count == 2 && it.dead.is_empty() && it.stopped.is_empty();
-            let state =
-                "running without a data directory, so a restart of voters can empty the cache";
-            nodes_are(&it.nodes_with(|it| it.lacks_data_dir), state)
-                .filter(|_| is_pair || it.alive_count >= UNPROVABLE_NODES_MIN)
+            let state = "running without a data directory, so one crash can stop or empty the pair";
+            nodes_are(&it.nodes_with(|it| it.lacks_data_dir), state).filter(|_| is_pair)
         },
-        remedy: "Restart one node at a time with --data-dir. Two nodes can add a witness instead.",
+        remedy: "Restart one node at a time with --data-dir, or add a witness.",
     },
     Rule {
         code: "protocol-fault",
@@ -439,7 +476,7 @@ pub(super) const RULES: &[Rule] = &[
         detect: |it| {
             nodes_are(&it.nodes_with(|it| it.has_rejoined), "back after dropping all entries")
         },
-        remedy: "Its log says whether it was declared dead or merged into another cluster.",
+        remedy: "Its log says whether it was declared dead, or was unused and recalled.",
     },
     Rule {
         code: "frequent-elections",

@@ -45,14 +45,22 @@ fn problem_of_any_node_is_a_problem_of_the_cluster() {
         (3, Condition { undeclared: vec!["b".into()], ..fine() }, Some(("undeclared", critical))),
         (1, volatile(), None),
         (2, volatile(), Some(("no-data-dir", warning))),
-        (16, volatile(), None),
-        (17, volatile(), Some(("no-data-dir", warning))),
+        (3, volatile(), None),
     ] {
         let conditions = [("a".into(), fine()), ("b".into(), condition)].into();
         let health = Facts { alive_count, conditions, ..healthy() }.diagnose();
         assert_eq!(health.problems.first().map(|it| (&*it.code, it.status)), expected);
         assert_eq!(health.summary.starts_with("Node b is "), expected.is_some());
     }
+}
+
+#[test]
+fn other_cluster_and_missing_votes_of_any_node_are_reported() {
+    let split = Condition { other_clusters: vec!["x:7381".into()], ..Condition::default() };
+    let forming = Condition { awaits_voters: true, ..Condition::default() };
+    let health = with([Condition::default(), split, forming]).diagnose();
+    let problems = Vec::from_iter(health.problems.iter().map(|it| (&*it.code, it.status)));
+    assert_eq!(problems, [("two-clusters", Status::Critical), ("missing-voters", Status::Warning)]);
 }
 
 #[test]

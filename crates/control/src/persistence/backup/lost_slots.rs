@@ -104,21 +104,6 @@ impl Contents {
         self.select_slots(slots, file).map(|()| count)
     }
 
-    /// Leaves out the namespaces that `cluster` has flushed since the backup. Returns the names of
-    /// those that had entries.
-    ///
-    /// # Errors
-    ///
-    /// [`BackupError::Cluster`] if the cluster does not answer.
-    pub fn skip_flushed(&mut self, cluster: &dyn Transport) -> Result<Vec<String>, BackupError> {
-        let (saved, current) = (&self.manifest.flushes, cluster.manifest()?.flushes);
-        let flushed =
-            self.entry_counts().filter(|&(it, count)| count > 0 && current.get(it) > saved.get(it));
-        let names = Vec::from_iter(flushed.map(|(name, _)| name.to_owned()));
-        self.retain(|name| names.iter().all(|it| it != name));
-        Ok(names)
-    }
-
     /// Makes a restore leave the keys and libraries that `cluster` has as they are.
     ///
     /// # Errors

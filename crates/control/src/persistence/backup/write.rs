@@ -79,13 +79,12 @@ fn read_cut<'a>(
             }
             std::thread::park_timeout(RESTART_DELAY * restart_count);
             restart_count += 1;
-            let Manifest { time_ms, libraries, flushes, mut namespaces, .. } =
+            let Manifest { time_ms, libraries, mut namespaces, .. } =
                 current_manifest(cluster, manifest)?;
             namespaces.retain(|it| only.as_ref().is_none_or(|name| name == name_of(it)));
             output = output.start_over(&Manifest {
                 time_ms,
                 libraries,
-                flushes,
                 namespaces,
                 ..manifest.clone()
             })?;

@@ -1,21 +1,13 @@
-//! [Flush files](ringhold_node::snapshot::flushes): backups of some namespaces, which replace those
-//! in every earlier file of the directory. Each is called `ringhold-TIME.NODE.flush`.
-//!
-//! A file gets its time before it reads an entry. It therefore has every change that was
-//! acknowledged when a file with an earlier time began, even if the two are written at once.
+//! Reads the flush files of 0.4.0: backups of some namespaces, which replace those in every earlier
+//! file of the directory. Each is called `ringhold-TIME.NODE.flush`.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 
 use ringhold_node::snapshot::file::ReadError;
-use ringhold_types::id::NodeId;
 
-use super::{BackupDir, BackupFile, MARGIN_LEN, UnusableFile, manifest_of, remove};
-use crate::persistence::atomic_file::{PARTIAL, is_abandoned};
-use crate::persistence::backup;
-use crate::persistence::backup::{BackupError, Contents, Restore, Transport, name_of};
-use crate::persistence::space::Space;
+use super::{BackupDir, BackupFile, UnusableFile, remove};
+use crate::persistence::backup::{Contents, Restore, Transport};
 
 const SUFFIX: &str = ".flush";
 
@@ -75,33 +67,6 @@ impl Layers {
 }
 
 impl BackupDir {
-    /// Saves the namespaces in the manifest of `cluster`, unless there is no backup that could
-    /// bring their keys back. Returns the number of entries.
-    pub(crate) fn write_flush_file(
-        &self,
-        cluster: &dyn Transport,
-        writer: NodeId,
-    ) -> Result<u64, BackupError> {
-        // A directory that cannot be listed must not pass for an empty one.
-        self.path.read_dir().map_err(BackupError::Write)?;
-        if self.partial_backups().is_empty() && self.backups().is_empty() {
-            return Ok(0);
-        }
-        let manifest = cluster.manifest()?;
-        let name = format!("ringhold-{}.{}{SUFFIX}", self.next_time_ms(manifest.time_ms), writer.0);
-        let path = self.path.join(name);
-        let space = Space::new(&self.path, self.older());
-        // It must still fit when a backup has filled the disk up to its margin.
-        let margin_len = MARGIN_LEN / 2;
-        let (file, (entry_count, _)) =
-            space.write_file(&path, margin_len, BackupError::Write, |out| {
-                backup::write(cluster, &manifest, out, &mut drop)
-            })?;
-        file.commit().map_err(BackupError::Write)?;
-        self.remove_obsolete_flush_files();
-        Ok(entry_count)
-    }
-
     /// Returns the flush files that began after `time_ms`, newest first.
     pub(super) fn flush_files_after(&self, time_ms: u64) -> Vec<BackupFile> {
         let files = self.files(|rest| rest.ends_with(SUFFIX)).into_iter().rev();
@@ -115,30 +80,10 @@ impl BackupDir {
         files.iter().try_for_each(BackupFile::protect)
     }
 
-    /// Deletes the flush files that no restore would use.
+    /// Deletes the flush files that are older than every backup.
     pub(super) fn remove_obsolete_flush_files(&self) {
-        let partial = self.files(|rest| rest.contains(SUFFIX) && rest.ends_with(PARTIAL));
-        remove(partial.into_iter().map(|it| it.1).filter(|it| is_abandoned(it)));
-        // In this order, no listing misses a backup that begins or ends meanwhile.
-        let (files, running, done) =
-            (self.flush_files_after(0), self.partial_backups(), self.backups());
-        let mut replaced = BTreeSet::new();
-        for BackupFile { time_ms, path, manifest } in files {
-            let is_unreadable = manifest.flushes.is_empty();
-            let names = BTreeSet::from_iter(
-                manifest.flushes.into_keys().filter(|it| replaced.insert(it.clone())),
-            );
-            let has_any = |rows: &[_]| rows.iter().any(|it| names.contains(name_of(it)));
-            let mut earlier = done.iter().chain(&running).filter(|it| it.0 < time_ms);
-            let is_needed = earlier.any(|(_, backup)| {
-                is_unreadable
-                    || !names.is_empty()
-                        && manifest_of(backup).is_none_or(|it| has_any(&it.namespaces))
-            });
-            // No backups at all may mean that the listing has failed.
-            if !is_needed && done.len() + running.len() > 0 {
-                remove([path]);
-            }
-        }
+        let oldest_ms = self.backups().first().map_or(0, |(time_ms, _)| *time_ms);
+        let files = self.files(|rest| rest.contains(SUFFIX)).into_iter();
+        remove(files.filter(|(time_ms, _)| *time_ms < oldest_ms).map(|(_, path)| path));
     }
 }

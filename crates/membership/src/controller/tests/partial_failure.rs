@@ -275,7 +275,9 @@ impl World {
             | Output::LogViolation { .. }
             | Output::VoterMoved { .. }
             | Output::OtherCluster { .. }
-            | Output::TookOver { .. }
+            | Output::Displaced { .. }
+            | Output::RestartedEmpty
+            | Output::QuorumGone
             | Output::Rejoin { .. } => {
                 panic!("host {host}: {output:?}")
             }

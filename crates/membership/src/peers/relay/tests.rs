@@ -122,7 +122,6 @@ impl Net {
                 | PeerOutput::Refused { .. }
                 | PeerOutput::Rejected { .. }
                 | PeerOutput::Probed { .. }
-                | PeerOutput::RecallAccepted { .. }
                 | PeerOutput::Surveyed { .. }
                 | PeerOutput::VersionMismatch { .. }
                 | PeerOutput::Recalled { .. } => panic!("{output:?}"),

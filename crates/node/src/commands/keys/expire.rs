@@ -148,11 +148,7 @@ fn set_deadline(call: &mut Call<'_, '_>, command: &str, unit: Unit, base: Base) 
         Base::Now => number.checked_add(millis(clock)),
         Base::Epoch => Some(wall.to_deadline(number, clock)),
     };
-    if deadline_at(call.now.unix()).ok_or_else(invalid)? <= millis(call.now.unix())
-        && call.args.len() == 3
-    {
-        call.note_deletion();
-    }
+    deadline_at(call.now.unix()).ok_or_else(invalid)?;
     update_deadline(call, |deadlines, clock| {
         let deadline = deadline_at(clock).unwrap_or(i64::MAX);
         let until = u64::try_from(deadline).unwrap_or(0).min(DEADLINE_MAX_MILLIS);

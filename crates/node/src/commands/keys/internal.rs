@@ -81,12 +81,12 @@ const SWAPPED: Version = Version(4);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
 /// With a version after them, the expected headers that match every string, hash or entry with a
-/// lower version.
-pub const STRING_BEFORE: u8 = b'<';
-pub const HASH_BEFORE: u8 = b'#';
-pub const ENTRY_BEFORE: u8 = b'*';
+/// lower version. Only 0.4.0 sends these and [`TEST_BEFORE`].
+const STRING_BEFORE: u8 = b'<';
+const HASH_BEFORE: u8 = b'#';
+const ENTRY_BEFORE: u8 = b'*';
 /// With a version after it, makes `KEY-DELETE` only reply whether the key has no later entry.
-pub const TEST_BEFORE: u8 = b'?';
+const TEST_BEFORE: u8 = b'?';
 
 /// Returns the header with which to import the value that command `id` has computed. An empty one
 /// deletes the key. Such a value has no content type, so that field names the command for keyspace
@@ -262,7 +262,6 @@ fn import_copy(
         return call.access.write(key.at.slot, |shard, _| {
             let is_installed =
                 shard.install_copy(key, name, &metadata, &node.content_types, now)?;
-            shard.note_deletion(key, now);
             is_installed.then_some(()).ok_or(COPY_LOST)
         });
     }

@@ -367,7 +367,7 @@ pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     if call.state.is_cluster_view {
         call.node.samples.no_moves_until.set(now.instant.after(CLUSTER_FLUSH_TIME));
     }
-    call.note_flush(namespaces);
+    call.node.note_flush();
     call.reply().ok();
     Ok(())
 }

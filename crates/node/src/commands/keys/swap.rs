@@ -38,7 +38,6 @@ pub(crate) fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
         ));
     }
     if pair[0] != pair[1] {
-        call.locator().note_link(CommandId::SwapDb, call.args);
         let selected = call.state.namespace;
         let result = call.transact(LockScope::AllShards, |call| swap(pair, call));
         call.state.namespace = selected;

@@ -3,9 +3,8 @@
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::output::{Output, copy_inserts};
-use ringhold_script::{FlushWords, Host, Script, Shebang};
+use ringhold_script::{Host, Shebang};
 use ringhold_shard::intents::NamespaceSet;
-use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
@@ -17,19 +16,9 @@ use crate::commands::{Call, CommandResult, Limits, admit, layout};
 use crate::connection::login::record_command;
 use crate::input::footprint::{self, Scope};
 use crate::input::moving;
-use crate::state::NodeState;
 use crate::stats::Counter;
 use crate::telemetry::slow_log::abbreviated;
 use crate::telemetry::{monitor, redacted};
-
-const HIDDEN_FLUSH: Failure = Failure::limit_text(
-    "ERR the script computed the name of a flush command or of its SELECT, which --restore-backup \
-     could undo, and had no effect: put the whole name in the script or in one argument",
-);
-const HIDDEN_TRANSFER: Failure = Failure::limit_text(
-    "TRYAGAIN the script computed the name of its MOVE or COPY, for which --restore-backup was not \
-     prepared, and had no effect: send it again, or put the whole name in the script",
-);
 
 /// Gives a script access to the shards that its command has locked.
 pub(super) struct ScriptHost<'h, 'a, 'c> {
@@ -47,10 +36,6 @@ pub(super) struct Rules {
     slot: Option<Slot>,
     shebang: Shebang,
     may_write: bool,
-    /// All that the client's node knows of the script's flushes, if it must save them.
-    flush_words: Option<FlushWords>,
-    /// The database in which the script started.
-    namespace: NamespaceId,
     /// Whether the script is one of the commands of a `MULTI`.
     is_queued: bool,
     /// Whether it locks the shards of undeclared keys as it uses them.
@@ -129,19 +114,15 @@ impl Rules {
     /// Returns the rules for script command `id`, whose transaction has not begun.
     pub(super) fn new(
         id: CommandId,
-        script: &Script,
         shebang: Option<Shebang>,
         slot: Option<Slot>,
         call: &Call<'_, '_>,
     ) -> Self {
         let shebang = shebang.unwrap_or_default();
         let may_write = id.command().is_write() && !shebang.is_no_writes;
-        let flush_words = (call.node.must_save_flush() && call.access.shards().is_routed())
-            .then(|| script.flush_words.with_args(call.args));
-        let namespace = call.state.namespace;
         let is_queued = call.access.transaction.is_some();
         let may_lock_more = call.home_slot().is_none();
-        Self { slot, shebang, may_write, flush_words, namespace, is_queued, may_lock_more }
+        Self { slot, shebang, may_write, is_queued, may_lock_more }
     }
 
     fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
@@ -155,9 +136,6 @@ impl Rules {
         }
         let id = admit(Some(command.id), call)?;
         call.node.users.imports.check(None, (id, call.args), call.state.namespace)?;
-        if call.locator().note_link(id, call.args) {
-            self.check_link(call.node)?;
-        }
         let scope = footprint::scope(id, call.args, call.locator());
         if call.diversion.is_none() {
             self.check_scope(id, &scope, call)?;
@@ -211,26 +189,7 @@ impl Rules {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        if let Some(words) = self.flush_words
-            && matches!(id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb)
-        {
-            let is_own = id == CommandId::FlushDb && call.state.namespace == self.namespace;
-            if !(words.may_flush_others() || is_own && words.may_flush()) {
-                return Err(HIDDEN_FLUSH);
-            }
-        }
         Ok(command)
-    }
-
-    /// Refuses to pass a key between databases unless the map has their link. The client's node has
-    /// waited for that, if the words of the script have shown the need.
-    fn check_link(&self, node: &NodeState) -> CommandResult {
-        let is_hidden = self.flush_words.is_some_and(|it| !it.may_transfer());
-        let view = node.latest_view.get().filter(|_| is_hidden);
-        match view.and_then(|it| node.process.unsaved.unreported_links(&it.map)) {
-            Some(_) => Err(HIDDEN_TRANSFER),
-            None => Ok(()),
-        }
     }
 
     fn check_scope(&self, id: CommandId, scope: &Scope, call: &mut Call<'_, '_>) -> CommandResult {

@@ -12,6 +12,7 @@ use ringhold_request::args::Args;
 use ringhold_request::limits::REDIS_VERSION;
 use ringhold_shard::Removed;
 use ringhold_shard::client_registry::ServerRole;
+use ringhold_shard::write_log::Scope;
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
@@ -315,13 +316,17 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("rdb_last_bgsave_status", if backups.has_failed() { "err" } else { "ok" });
     lines.add(UNSAVED.0, total(call, UNSAVED));
     lines.add("rdb_saves", backups.saved_count);
+    let log = call.node.write_log.summary();
+    lines.add("aof_enabled", u8::from(log.scope == Scope::All));
+    lines.add("aof_rewrite_in_progress", u8::from(log.is_compacting));
+    lines.add("aof_last_write_status", if log.error.is_some() { "err" } else { "ok" });
+    lines.add("write_log", log.scope.name());
+    lines.add("write_log_bytes", log.files_len);
     for (field, value) in [
         ("async_loading", "0"),
         ("rdb_last_bgsave_time_sec", "-1"),
         ("rdb_current_bgsave_time_sec", "-1"),
         ("rdb_last_cow_size", "0"),
-        ("aof_enabled", "0"),
-        ("aof_rewrite_in_progress", "0"),
         ("aof_rewrite_scheduled", "0"),
         ("aof_last_rewrite_time_sec", "-1"),
         ("aof_current_rewrite_time_sec", "-1"),
@@ -329,7 +334,6 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
         ("module_fork_in_progress", "0"),
         ("module_fork_last_cow_size", "0"),
         ("aof_last_bgrewrite_status", "ok"),
-        ("aof_last_write_status", "ok"),
     ] {
         lines.add(field, value);
     }

@@ -15,8 +15,6 @@ use crate::state::NodeState;
 const NO_DIRECTORY: Failure = Failure::text(
     "ERR no running node writes backups: start one with --backup-dir, or run `ringhold backup`",
 );
-pub(crate) const FLUSH_UNSAVED: &str = "ERR the request was executed, but a restore would bring the \
-    flushed keys back because no backup was written: send SAVE, and check its error";
 
 /// `SAVE`
 pub(crate) fn save(call: &mut Call<'_, '_>) -> CommandResult {

@@ -8,7 +8,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::CommandId;
 
-use super::Destination::{self, Block, Elsewhere, Here, MetadataLog, SaveFlush};
+use super::Destination::{self, Block, Elsewhere, Here, MetadataLog};
 use super::{Place, Way, route};
 use crate::connection::source::{PeerRequest, Source};
 use crate::connection::transaction::{LocalCommands, Queue};
@@ -18,7 +18,6 @@ use crate::encoding::encode_args;
 use crate::forward::replies::Pending;
 use crate::input::Input;
 use crate::input::request::Request;
-use crate::session::continuation::FlushSave;
 use crate::session::continuation::Work;
 use crate::state::NodeState;
 use crate::tests::{new_node, replicated_map};
@@ -133,13 +132,6 @@ fn transaction_leaves_its_local_commands_and_returns_for_them() {
     );
     let work = Work::Transaction(LocalCommands::default(), ReplyMode::On);
     check(On::Other, |_| {}, Some(&work), "EXEC", &[Ok(Here(Place::Connection))]);
-    check(
-        On::Other,
-        |_| {},
-        Some(&Work::Flush(Box::new(FlushSave::Backup(None)))),
-        "EXEC",
-        &[Ok(SaveFlush)],
-    );
 }
 
 #[test]

@@ -44,11 +44,6 @@ impl BootstrapListener {
         Arc::clone(&self.waker)
     }
 
-    /// Returns whether any connection is open.
-    pub(crate) fn has_connections(&self) -> bool {
-        !self.connections.is_empty()
-    }
-
     /// Waits up to `wait` for events and passes each received frame to `on_frame`.
     pub(crate) fn poll_once(
         &mut self,
@@ -137,11 +132,11 @@ mod tests {
                 FrameAction::Wait
             };
             bootstrap_listener.poll_once(POLL_TIMEOUT, on_frame).expect("polling succeeds");
-            if !bootstrap_listener.has_connections() {
+            if bootstrap_listener.connections.is_empty() {
                 break;
             }
         }
-        assert!(!bootstrap_listener.has_connections(), "the listener noticed the EOF");
+        assert!(bootstrap_listener.connections.is_empty(), "the listener noticed the EOF");
         assert_eq!(received, [9]);
     }
 }

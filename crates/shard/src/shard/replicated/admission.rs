@@ -21,6 +21,7 @@ use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 use super::super::{Key, OrderingMode, ShardState};
 use super::{Replication, Touched, hash_of};
 use crate::shard::effect::Writer;
+use crate::shard::write_log::Brake;
 
 /// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
 /// keys.
@@ -71,8 +72,8 @@ impl ShardState {
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         let Some(replication) = self.replication() else { return Ok(()) };
         replication.replicas.may_write(slot, now.instant)?;
-        let is_throttled =
-            !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
+        let is_throttled = self.log.write_log.state.brake() != Brake::Off
+            || !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
         if is_throttled { Err(Admission::Throttled) } else { Ok(()) }
     }
 

@@ -68,6 +68,9 @@ impl ReplicaStore<'_, '_> {
         for target in [one, other, one] {
             self.shard.swap_collection(target, &mut held);
         }
+        for target in [one, other] {
+            self.log.write_log.append_exchange(target, self.shard);
+        }
         mark("collection.exchanged");
         Ok(())
     }

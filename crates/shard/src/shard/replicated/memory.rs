@@ -43,6 +43,10 @@ const EVICTED_LEN_MIN: u64 = 4096;
 /// refused transfer.
 const SHORTFALL_TIMEOUT: Duration = TRANSFER_RETRY_DELAY.saturating_add(Duration::from_millis(500));
 
+/// A transfer that is refused again asks for twice its memory, but for no more extra than the limit
+/// divided by this.
+const MARGIN_DIVISOR: u64 = 8;
+
 /// Memory that a slot needs and that evicting from the local primary slots did not free.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shortfall {
@@ -180,10 +184,15 @@ impl ShardState {
     fn note_shortfall(&mut self, now: Instant, slot: Slot, need: u64) {
         let slot_len = |namespace| self.store.slot_stats(namespace, slot).charged_bytes;
         let held_len: u64 = self.store.namespaces().map(slot_len).sum();
+        let margin_len_max = self.store.budget().limit() / MARGIN_DIVISOR;
         let Some(replication) = self.replication_mut() else { return };
         // A refused transfer starts over, so it needs the memory for its earlier parts again.
         let is_syncing = replication.replicas.role(slot) == Role::Syncing;
-        let len = need.saturating_add(if is_syncing { held_len } else { 0 });
+        let mut len = need.saturating_add(if is_syncing { held_len } else { 0 });
+        // Otherwise each attempt would get only one part further than the last.
+        if is_syncing && replication.shortfall.is_some_and(|known| known.slot == slot) {
+            len = len.saturating_add(len.min(margin_len_max));
+        }
         if replication.shortfall.is_none_or(|known| known.len <= len) {
             let until = now.after(SHORTFALL_TIMEOUT);
             replication.shortfall = Some(Shortfall { slot, len, until });
@@ -252,7 +261,7 @@ impl ShardState {
                     Offer::Unused => Body::Evict { entries },
                     Offer::Spared => Body::EvictSpared { entries },
                 };
-                replication.out.messages.push((primary, Message { slot, body }));
+                replication.out.messages.push((primary, Message::new(slot, body)));
             }
         }
     }

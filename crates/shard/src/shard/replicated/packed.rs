@@ -5,7 +5,7 @@ use std::cell::Cell;
 use ringhold_cluster::replication::ApplyError;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_store::collection::Delta;
-use ringhold_store::entry::{Change, Decision, Log, Lookup, Put, UpdateError, Value};
+use ringhold_store::entry::{Change, Decision, Log, Lookup, OldEntry, Put, UpdateError, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Target;
 use ringhold_types::entry::Version;
@@ -29,7 +29,7 @@ struct DeltaLog<'a> {
 
 impl ShardState {
     /// Applies `decision`, which stores the result of `delta` on the packed or missing collection
-    /// at `key`. The backups get the delta if that is shorter.
+    /// at `key`. The backups and the write log get the delta if that is shorter.
     ///
     /// # Errors
     ///
@@ -44,10 +44,26 @@ impl ShardState {
     ) -> Result<(), UpdateError> {
         let is_shorter =
             |put: &Put<'_>| matches!(put.value, Value::Bytes(it) if delta.bytes().len() < it.len());
-        let sends_delta = self.replicas().is_some_and(|it| it.has_followers(key.at.slot))
-            && matches!(&decision, Decision::Put(put) | Decision::Move(put) if is_shorter(put));
+        if !matches!(&decision, Decision::Put(put) | Decision::Move(put) if is_shorter(put)) {
+            return self.update(key, now, |_| decision).map(drop);
+        }
+        self.log.write_log.begin_edit();
+        let stored = self.store_as_delta(key, decision, delta, now);
+        let target = self.target_of(key, now);
+        self.log.write_log.end_edit(target, delta);
+        stored
+    }
+
+    #[inline]
+    fn store_as_delta(
+        &mut self,
+        key: Key<'_>,
+        decision: Decision<'_>,
+        delta: Delta<'_>,
+        now: Now,
+    ) -> Result<(), UpdateError> {
         // An update decides whether a backup's lack of memory refuses the write.
-        if !sends_delta
+        if !self.replicas().is_some_and(|it| it.has_followers(key.at.slot))
             || self.replication_mut().is_some_and(|it| it.is_replica_low_on_memory(key.at.slot))
         {
             return self.update(key, now, |_| decision).map(drop);
@@ -88,8 +104,13 @@ impl Log for DeltaLog<'_> {
         if let Some((step, start)) = stepped {
             step.note_patch(namespace, key, start);
         }
+        log.write_log.append(namespace, slot, &change, version);
         log.notify_observers(namespace, slot, &change);
         version
+    }
+
+    fn note_old_entry(&mut self, old: Option<OldEntry>) {
+        self.log.note_old_entry(old);
     }
 
     fn may_remove(&self, slot: Slot) -> bool {
@@ -127,7 +148,9 @@ impl ReplicaStore<'_, '_> {
         let (built, _) = view.ok_or(ApplyError::Malformed)?.with_delta(delta, &self.log.seed);
         let mut new = NewCollection::new(delta.kind(), built);
         let put = Decision::Put(new.put(entry.deadlines()));
+        self.log.write_log.begin_edit();
         let stored = self.shard.update(ns, key, key_hash, now, self.log, |_| put);
+        self.log.write_log.end_edit(target, delta);
         stored.map(drop).map_err(|_| ApplyError::OutOfMemory)
     }
 }

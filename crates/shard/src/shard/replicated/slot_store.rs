@@ -8,7 +8,7 @@ use ringhold_cluster::replication::{ApplyError, Digest, SlotStore, StoreRole};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::collection::{Built, Collection, DeltaWriter, imported};
-use ringhold_store::entry::{Change, Decision, Log, Lookup, Outcome, Put, Role, Value};
+use ringhold_store::entry::{Change, Decision, Lookup, Outcome, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
 use ringhold_types::entry::Version;
@@ -139,6 +139,7 @@ impl ReplicaStore<'_, '_> {
         // did not include it.
         if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {
             self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
+            self.log.write_log.append_size(namespace, slot, entries);
         }
         Ok(())
     }
@@ -258,7 +259,7 @@ impl ReplicaStore<'_, '_> {
     }
 
     /// Applies one change.
-    fn change(
+    pub(super) fn change(
         &mut self,
         slot: Slot,
         clock: UnixTime,
@@ -420,7 +421,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         self.log.loading.remove(&slot);
         // Watches must end, because this member will not see the next changes.
         for namespace in self.shard.namespaces() {
-            self.log.append(namespace, slot, Change::Clear);
+            self.log.notify_watches(namespace, slot, &Change::Clear);
         }
         self.log.with_removals(|removals, now| removals.note_sync(slot, now));
         self.log.leases.invalidate_slot(slot);

@@ -4,7 +4,7 @@ use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::replication::ApplyError;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::coverage::mark;
-use ringhold_store::entry::{Change, Log, UpdateError};
+use ringhold_store::entry::{Change, Log, OldEntry, UpdateError};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Target;
 use ringhold_types::entry::{ContentType, Version};
@@ -62,8 +62,13 @@ impl Log for InstallLog<'_> {
         };
         let (touched, stamp) = (hash_of(log.seed.hash(key)), Stamp { clock_us, version });
         replication.record(slot, Some(touched), stamp, |it, _| it.staging(&install.to_bytes()));
+        log.write_log.append(namespace, slot, &change, Version(version));
         log.notify_observers(namespace, slot, &change);
         Version(version)
+    }
+
+    fn note_old_entry(&mut self, old: Option<OldEntry>) {
+        self.log.note_old_entry(old);
     }
 
     fn may_remove(&self, slot: Slot) -> bool {

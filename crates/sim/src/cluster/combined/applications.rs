@@ -29,7 +29,7 @@ const PRODUCER_COUNT: usize = 3;
 
 /// Adds a random choice of applications, at random rates.
 pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger>>) {
-    let hosts = &mut Hosts { world, plan, ledger, prng: Prng::new(!plan.seed) };
+    let hosts = &mut Hosts::new(world, plan, ledger);
     let list = ledger.borrow_mut().new_key("queue:ready:");
     let growth = if plan.is_filling { (Moment::NEVER, 0) } else { plan.growth };
     let until = plan.growth_end();
@@ -51,16 +51,24 @@ pub(super) fn add_all(world: &mut World, plan: &Plan, ledger: &Rc<RefCell<Ledger
     }
 }
 
-struct Hosts<'a> {
+pub(super) struct Hosts<'a> {
     world: &'a mut World,
     plan: &'a Plan,
     ledger: &'a Rc<RefCell<Ledger>>,
     prng: Prng,
 }
 
-impl Hosts<'_> {
+impl<'a> Hosts<'a> {
+    pub(super) fn new(
+        world: &'a mut World,
+        plan: &'a Plan,
+        ledger: &'a Rc<RefCell<Ledger>>,
+    ) -> Self {
+        Self { world, plan, ledger, prng: Prng::new(!plan.seed) }
+    }
+
     /// In `percent` of the seeds, adds an application that sends at one of these intervals.
-    fn add<A: Application>(
+    pub(super) fn add<A: Application>(
         &mut self,
         percent: u64,
         intervals_ms: &[u64],

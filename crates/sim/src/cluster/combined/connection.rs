@@ -45,6 +45,8 @@ pub(super) trait Application: Debug + 'static {
     const PORT: u16 = PORT_RESP;
     /// The most requests in flight.
     const DEPTH: usize = 1;
+    /// The number of requests like its own that one may wait for, including itself.
+    const TURNS: u32 = 1;
 
     /// Adds the commands with which each connection begins.
     fn greet(&mut self, commands: &mut Commands) {
@@ -116,7 +118,7 @@ impl<A: Application> Connection<A> {
                 out.push(Output::Close(self.conn));
                 return self.on_closed(ledger);
             }
-            Some((Some(request), _)) => ledger.check_wait(host, self.since, request),
+            Some((Some(request), _)) => ledger.check_wait(host, self.since, request, A::TURNS),
             Some((None, _)) => return,
             None => self.since = ledger.now,
         }
@@ -163,7 +165,7 @@ impl<A: Application> Connection<A> {
         *missing_count -= 1;
         let Some((Some(request), _)) = self.pending.pop_front_if(|it| it.1 == 0) else { return };
         let since = std::mem::replace(&mut self.since, ledger.now);
-        ledger.check_wait(host, since, &request);
+        ledger.check_wait(host, since, &request, A::TURNS);
         // The errors of internal commands are for the control plane, which acts on them.
         let has_failed =
             A::PORT == PORT_RESP && reply.items().any(|it| matches!(it, Item::Error(_)));

@@ -104,16 +104,18 @@ impl Ledger {
         self.prompt_from.get(&host).is_some_and(|from| *from <= since)
     }
 
-    /// Checks a request that has waited for `host` since that time.
+    /// Checks a request that has waited for `host` since that time, and may take `turns` times
+    /// as long as others.
     pub(super) fn check_wait(
         &mut self,
         host: HostId,
         since: Moment,
         request: &dyn std::fmt::Debug,
+        turns: u32,
     ) {
         if self.is_prompt(host, since) {
             mark("application.wait-checked");
-            if self.now.since(since) > self.wait_max {
+            if self.now.since(since) > self.wait_max * turns {
                 self.report("stall", &format!("{request:?} has waited for {host} since {since}"));
             }
         }

@@ -121,6 +121,20 @@ impl Plan {
         plan
     }
 
+    /// Leaves out the planned faults and all that may evict an entry.
+    pub(super) fn for_power_cuts(mut self, mix: &Mix) -> Self {
+        self.has_snapshots = true;
+        self.has_library_clients = false;
+        self.faults.clear();
+        self.growth = (Moment::NEVER, BACKLOG_LEN_MIN);
+        self.is_filling = false;
+        self.slots = Slot::home_of(DATABASE).number() + 1;
+        self.database.quota = None;
+        self.database.is_evictable = mix.seed % 3 == 2;
+        self.follows_policy = Cluster::has_default_policy(mix);
+        self
+    }
+
     /// Takes so much memory that the other nodes have no room for a lost one's entries.
     fn fill_cluster(&mut self) {
         let node_count = self.memory.len() as u64 - u64::from(self.witness.is_some());

@@ -8,16 +8,17 @@ use ringhold_cluster::map::{BootstrapParams, ClusterId};
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_membership::controller::Identity;
 use ringhold_membership::discovery::{
-    Discovery, DiscoveryParams, FrameAction, LoggedCluster, Outcome, Policy, RECALL_WAIT, Step,
+    Discovery, DiscoveryParams, FrameAction, Joined, LoggedCluster, Outcome, Policy, RECALL_WAIT,
+    Step,
 };
 use ringhold_membership::peers::{RECALL_ACCEPTED, Recall};
 use ringhold_membership::{Input as MemberInput, MemberMachine, Origin, Rejoin, Seeds};
 use ringhold_node::lifecycle::Lifecycle;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Now};
 
 use super::{LOG, Node, PORT_PEER, conn, lifecycle};
 use crate::cluster::deployment::Deployment;
-use crate::machine::{ConnId, DiskId, Framing, HostId, Input, Output, Outputs};
+use crate::machine::{ConnId, DiskId, Framing, Input, Output, Outputs, StartContext};
 
 /// The id of the disk request that discards a log. The log's own requests count from 1.
 const SET_ASIDE: DiskId = DiskId(0);
@@ -38,30 +39,33 @@ pub(super) struct Starting {
 impl Starting {
     pub(super) fn new(
         deployment: &Deployment,
-        host: HostId,
+        birth: &StartContext<'_>,
         identity: Identity,
         recovered: Option<Recovered>,
         bootstrap: BootstrapParams,
     ) -> Self {
+        let host = birth.host;
         let rejoin = deployment.rejoins.borrow_mut().remove(&host);
         let (configured, policy) = deployment.flags(host);
+        let is_forced = deployment.forced.borrow_mut().remove(&host);
+        deployment.stranded.borrow_mut().remove(&host);
         let log = recovered.as_ref().and_then(LoggedCluster::of);
-        let is_merging = rejoin.as_ref().is_some_and(|rejoin| rejoin.abandoned().is_some());
-        let has_joined =
-            recovered.is_some() || deployment.joined.borrow().contains(&host) && !is_merging;
+        let cluster = deployment.joined.borrow().get(&host).copied().filter(|_| log.is_none());
+        // The kernel usually has connections of the previous process, but not after a reboot.
+        let had_peers = birth.incarnation > 0 && !birth.seed.is_multiple_of(4);
         let mut params = DiscoveryParams {
             name: identity.name.clone(),
             nonce: identity.announced.nonce,
             seeds: configured.clone(),
-            policy: if has_joined && log.is_none() { Policy::Join } else { policy },
+            expected_seeds: configured.clone(),
+            policy: if recovered.is_some() && log.is_none() { Policy::Join } else { policy },
             log,
-            recall_wait: RECALL_WAIT,
-            abandoned: None,
+            joined: cluster.map(|cluster| Joined { cluster: Some(cluster) }),
+            recall_wait: if had_peers { RECALL_WAIT } else { Duration::ZERO },
         };
         rejoin.iter().for_each(|rejoin| rejoin.adjust(&mut params));
         let may_bootstrap = policy != Policy::Join;
-        let seeds =
-            Seeds { found: Vec::new(), configured, may_bootstrap, abandoned: params.abandoned };
+        let seeds = Seeds { configured, may_bootstrap, is_forced, ..Seeds::default() };
         let inbound = BTreeSet::new();
         Self { discovery: None, params, identity, recovered, seeds, bootstrap, inbound }
     }
@@ -85,7 +89,10 @@ impl Node {
             && deployment.has_disk(self.host)
             && self.controller().me().is_some()
         {
-            deployment.joined.borrow_mut().insert(self.host);
+            deployment.joined.borrow_mut().insert(self.host, self.controller().map().cluster);
+        }
+        if self.deployment.as_ref().is_some_and(|it| it.forced.borrow_mut().remove(&self.host)) {
+            self.step_machine(now, MemberInput::TakeOver, out);
         }
         let is_for_survey = self.surveyor.step(now.instant, input, out);
         if let Some(findings) = self.surveyor.take(now.instant, out) {
@@ -120,9 +127,6 @@ impl Node {
         }
         if let Some(findings) = self.surveyor.take(now.instant, out) {
             discovery.on_findings(now.instant, &findings);
-        }
-        if !starting.inbound.is_empty() {
-            discovery.on_open_connection(now.instant);
         }
         match discovery.poll(now.instant) {
             Step::Wait => {}
@@ -163,11 +167,12 @@ impl Node {
         }
         self.lifecycle = Some(lifecycle::start(&origin, &self.worker, &self.shards));
         self.machine = MemberMachine::new(now, identity, &origin, seeds, 0)
-            .with_clock(Arc::clone(self.worker.clock()));
+            .with_clock(Arc::clone(self.worker.clock()))
+            .with_write_log(self.shards.log_state());
         self.start(now, out);
     }
 
-    /// Accepts a recall if the node is standalone and empty.
+    /// Accepts a recall if the node is standalone and unused.
     pub(super) fn on_recall(
         &mut self,
         now: Now,
@@ -175,26 +180,38 @@ impl Node {
         recall: Recall,
         out: &mut Outputs,
     ) {
-        if self.drive(now, out, Lifecycle::stop_serving_if_empty) == Some(true) {
+        if self.drive(now, out, Lifecycle::stop_serving_if_unused) == Some(true) {
             out.cover("restart.recalled-late");
             out.send(conn(connection), RECALL_ACCEPTED.to_vec());
             let abandoned = self.controller().map().cluster;
-            self.rejoin(Rejoin::Merge { peers: recall.peers, abandoned }, out);
+            self.rejoin(Rejoin::Recalled { peers: recall.peers, abandoned }, out);
         }
     }
 
     /// Ends this process, so that the next one rejoins.
     pub(super) fn rejoin(&mut self, rejoin: Rejoin, out: &mut Outputs) {
         out.note(|| format!("rejoins: {rejoin:?}"));
-        let is_merge = rejoin.abandoned().is_some();
+        let is_recalled = rejoin.abandoned().is_some();
         if let Some(deployment) = self.deployment.as_ref().map(Rc::clone) {
             deployment.rejoins.borrow_mut().insert(self.host, rejoin);
         }
-        if is_merge {
-            return self.exit_after_setting_log_aside(out);
+        if is_recalled {
+            return self.abandon_cluster(out);
         }
         self.has_exited = true;
         out.push(Output::Exit);
+    }
+
+    /// Ends a process that gives up the cluster that it has bootstrapped. For a used one, this is
+    /// the stop and the operator's `--fresh`.
+    pub(super) fn abandon_cluster(&mut self, out: &mut Outputs) {
+        self.deployment.iter().for_each(|it| _ = it.joined.borrow_mut().remove(&self.host));
+        self.exit_after_setting_log_aside(out);
+    }
+
+    /// Returns whether the process is in discovery, and has no log to continue from.
+    pub(crate) fn is_seeking(&self) -> bool {
+        self.starting.as_ref().is_some_and(|starting| starting.params.log.is_none())
     }
 
     /// Stops serving, and exits once the log is durably gone.

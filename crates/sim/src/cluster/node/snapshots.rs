@@ -5,11 +5,13 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
+use ringhold_cluster::map::Map;
 use ringhold_membership::Input as MemberInput;
 use ringhold_node::snapshot::file::SavedNamespace;
-use ringhold_node::snapshot::load::Load;
+use ringhold_node::snapshot::load::{Load, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};
 use ringhold_node::snapshot::save::FinalState;
+use ringhold_node::write_log::replay::Replay;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
@@ -17,17 +19,26 @@ use super::Node;
 use crate::cluster::{combined, votes};
 use crate::machine::{Output, Outputs};
 
+/// A write log has a short block for each shard and sync.
+const LOG_BLOCKS_PER_TICK: usize = 100;
+
 /// The warm restart of one process.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     restart: WarmRestart,
     load: Option<Load<Cursor<Vec<u8>>>>,
+    replay: Option<Replay<Cursor<Vec<u8>>>>,
     spanned: Vec<NamespaceId>,
 }
 
 impl Snapshots {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { restart: WarmRestart::new(true), load: None, spanned: Vec::new() })
+        Box::new(Self {
+            restart: WarmRestart::new(true),
+            load: None,
+            replay: None,
+            spanned: Vec::new(),
+        })
     }
 }
 
@@ -59,28 +70,27 @@ impl Node {
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
                     snapshots.spanned.append(&mut load.spanned);
-                    snapshots.restart.loaded(&slots);
+                    snapshots.restart.loaded(&slots, self.worker.node());
                 }
                 Err(_) => out.cover("snapshot.damaged"),
             }
             return;
         }
+        if let Some(replay) = &mut snapshots.replay {
+            let mut step = || replay.step(&self.shards, self.worker.node(), now).expect("it fits");
+            if let Some(slots) = (0..LOG_BLOCKS_PER_TICK).find_map(|_| step()) {
+                out.cover("log.replayed");
+                snapshots.restart.loaded(&slots, self.worker.node());
+                snapshots.replay = None;
+            }
+            return;
+        }
         let view = Arc::clone(self.machine.controller().view());
-        match snapshots.restart.poll(&view, self.worker.clock()) {
+        match snapshots.restart.poll(&view, self.worker.node()) {
             RestartStep::Propose(command) => {
                 self.step_machine(now, MemberInput::Operate { command }, out);
             }
-            RestartStep::Load(request) => {
-                let files = self.conditions.snapshot_files.borrow();
-                if !files.contains_key(&request.saved) {
-                    out.cover("snapshot.missing");
-                }
-                // The load itself must refuse the file of an earlier process.
-                let mut own = files.range(..=request.saved).filter(|it| it.0.node == view.me.node);
-                let Some((_, file)) = own.next_back() else { return };
-                snapshots.load =
-                    Load::begin(Cursor::new(file.clone()), &request, &view.map, &self.shards).ok();
-            }
+            RestartStep::Load(request) => self.begin_load(&request, &view.map, now, out),
             RestartStep::Done => {
                 for id in snapshots.spanned.drain(..).filter(|_| !self.shards.is_routed()) {
                     self.worker.node().layouts().note_spanned(id);
@@ -88,5 +98,26 @@ impl Node {
             }
             RestartStep::Wait => {}
         }
+    }
+
+    fn begin_load(&mut self, request: &LoadRequest, map: &Map, now: Now, out: &mut Outputs) {
+        let Some(mut snapshots) = self.snapshots.take() else { return };
+        let files = self.conditions.snapshot_files.borrow();
+        let has_snapshot = files.contains_key(&request.saved);
+        let log = self.log_files(request, map);
+        if !has_snapshot {
+            out.cover("snapshot.missing");
+        }
+        // The load itself must refuse the file of an earlier process.
+        let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
+        if !has_snapshot && !log.is_empty() && request.purpose == Purpose::Restore {
+            if snapshots.restart.may_replay(request, map) {
+                snapshots.replay = self.begin_replay(log, request, map, now, out);
+            }
+        } else if let Some((_, file)) = own.next_back() {
+            snapshots.load =
+                Load::begin(Cursor::new(file.clone()), request, map, &self.shards).ok();
+        }
+        self.snapshots = Some(snapshots);
     }
 }

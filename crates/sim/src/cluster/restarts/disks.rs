@@ -30,7 +30,7 @@ const FULL: &str = "disk.full";
 const SLOW: &str = "disk.slow";
 const FULL_AT_START: &str = "disk.full-at-start";
 const OLDER_LOG: &str = "disk.older-log";
-/// The cluster loses its only log, so the survivor may have to discard its replicas.
+/// The cluster loses its only log, so the operator must force a takeover.
 const OLDER_SOLE_LOG: &str = "disk.older-sole-log";
 /// The scenarios that must reset no slot.
 pub(super) const LOSSLESS: [&str; 4] = [FULL, SLOW, FULL_AT_START, OLDER_LOG];

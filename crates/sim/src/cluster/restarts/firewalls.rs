@@ -25,12 +25,8 @@ const CRASH: &str = "firewall.crash";
 /// The scenarios that must reset no slot.
 pub(super) const LOSSLESS: [&str; 2] = [LINK, NODE];
 
-pub(super) const MINIMUMS: &[Minimum] = &[
-    minimum(LINK, 15),
-    minimum(NODE, 15),
-    minimum(CRASH, 30),
-    minimum("restart.replicas-discarded", 10),
-];
+pub(super) const MINIMUMS: &[Minimum] =
+    &[minimum(LINK, 15), minimum(NODE, 15), minimum(CRASH, 30), minimum("restart.emptied", 10)];
 
 /// Time after which the nodes count as having been in undisturbed contact.
 const START_MS: u64 = 1200;

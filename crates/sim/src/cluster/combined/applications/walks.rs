@@ -92,6 +92,8 @@ impl Backups {
 impl Application for Backups {
     type Request = &'static str;
     const PORT: u16 = PORT_CONTROL;
+    /// The cut of another backup may go first.
+    const TURNS: u32 = 2;
 
     /// As the control plane does, if a source is silent.
     fn gives_up(&self, ledger: &Ledger) -> bool {

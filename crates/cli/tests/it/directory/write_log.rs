@@ -1,0 +1,147 @@
+//! Kills of nodes that have their default directory, and so a write log.
+
+use std::path::Path;
+
+use super::*;
+
+impl Host {
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let paths = fs::read_dir(self.directory()).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+    }
+
+    /// Returns the complete log once `text` is in its synced part.
+    fn await_logged(&self, text: &str) -> PathBuf {
+        eventually(text, || {
+            self.files("writes").into_iter().find(|log| is_synced_in(log, text)).ok_or("not logged")
+        })
+    }
+}
+
+fn is_synced_in(log: &Path, text: &str) -> bool {
+    let bytes = fs::read(log).unwrap_or_default();
+    let synced_len = bytes.get(16..24).map(|len| u64::from_le_bytes(len.try_into().unwrap()));
+    synced_len == Some(bytes.len() as u64) && String::from_utf8_lossy(&bytes).contains(text)
+}
+
+fn damage(path: &Path, text: &str) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn kill_keeps_what_may_not_be_evicted_each_time() {
+    let host = Host::new();
+    for round in 1..=3 {
+        let _node = host.start(&[], "");
+        assert_eq!(host.request("EXISTS page"), 0);
+        assert_eq!(host.request("SET page cached EX 100"), "+OK");
+        assert_eq!(host.request(&format!("RPUSH jobs job-{round}")), round);
+        host.await_logged(&format!("job-{round}"));
+    }
+}
+
+#[test]
+fn kill_after_a_warm_restart_keeps_the_entries_of_the_snapshot() {
+    let host = Host::new();
+    let node = host.start(&[], "(new)");
+    assert_eq!(host.request("RPUSH jobs a b"), 2);
+    stop(node);
+    assert!(host.files("writes").is_empty());
+    for data in ["and a snapshot", ""] {
+        let _node = host.start(&[], data);
+        assert_eq!(host.request("LLEN jobs"), 2);
+    }
+}
+
+#[test]
+fn cache_has_no_log_unless_it_asks_for_one() {
+    let host = Host::new();
+    let node = host.start(&[], "(new)");
+    assert_eq!(host.request("SET page cached EX 100"), "+OK");
+    assert_eq!(host.request("SET kept job"), "+OK");
+    let log = fs::read(host.await_logged("job")).unwrap();
+    assert!(!String::from_utf8_lossy(&log).contains("cached"));
+    drop(node);
+
+    let node = host.start(&["--appendonly", "yes"], "a write log");
+    assert_eq!(host.request("SET page cached EX 100"), "+OK");
+    host.await_logged("cached");
+    drop(node);
+    let _node = host.start(&[], "a write log");
+    assert_eq!(host.request("EXISTS page kept"), 2);
+}
+
+#[test]
+fn kill_of_all_nodes_keeps_every_slot() {
+    let hosts = [Host::new(), Host::new(), Host::new()];
+    let peers = Vec::from_iter(hosts.iter().map(|host| &*host.peer)).join(",");
+    let start_all = || {
+        let spawn =
+            |host: &Host| Process::spawn(&mut host.command(&["--join", &peers, "--bootstrap"]));
+        let nodes = hosts.each_ref().map(spawn);
+        nodes.iter().for_each(|node| drop(node.await_line("  data  ")));
+        nodes
+    };
+    let nodes = start_all();
+    eventually("the slots have backups", || hosts[0].request("WAIT 1 100") == 1);
+    let keys = Vec::from_iter((0..60).map(|idx| format!("k{idx}")));
+    for value in ["first-value", "second-value"] {
+        for key in &keys {
+            assert_eq!(hosts[0].request(&format!("SET {key} {key}={value}")), "+OK");
+        }
+    }
+    let logged_count = |text: &str| {
+        let logs = hosts.iter().flat_map(|host| host.files("writes"));
+        logs.filter(|log| is_synced_in(log, text)).count()
+    };
+    for key in &keys {
+        eventually("both replicas have logged it", || logged_count(&format!("{key}=second")) >= 2);
+    }
+    nodes.iter().for_each(|node| node.signal(Signal::KILL));
+    drop(nodes);
+
+    let _nodes = start_all();
+    for key in &keys {
+        assert_eq!(hosts[1].request(&format!("GET {key}")), format!("{key}=second-value"));
+    }
+}
+
+#[test]
+fn damaged_log_is_served_only_once_an_operator_accepts_the_loss() {
+    let host = Host::new();
+    let node = host.start(&[], "(new)");
+    for job in ["early-job", "late-job"] {
+        host.request(&format!("RPUSH jobs {job}"));
+        host.await_logged(job);
+    }
+    drop(node);
+    damage(&host.await_logged("late-job"), "late-job");
+
+    let node = Process::spawn(&mut host.command(&[]));
+    let line = node.await_line("cannot load the write log");
+    assert!(line.contains("damaged"), "{line}");
+    let command = line.split('`').nth(1).unwrap();
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
+    assert_eq!(host.request("LLEN jobs"), 1);
+    eventually("the damaged file is kept", || host.files("unused").len() == 1);
+}
+
+#[test]
+fn renamed_collection_returns_although_it_takes_half_of_the_memory() {
+    let host = Host::new();
+    let node = host.start(&[], "(new)");
+    let element = "e".repeat(1000);
+    let mut client = Client::connect(&host.resp);
+    for _ in 0..600 {
+        client.request(&format!("RPUSH old {}", [&*element; 50].join(" ")));
+    }
+    assert_eq!(client.request("RENAME old new"), "+OK");
+    assert_eq!(client.request("SET marker renamed"), "+OK");
+    host.await_logged("renamed");
+    drop(node);
+    let _node = host.start(&[], "");
+    assert_eq!(host.request("LLEN new"), 30_000);
+}

@@ -1,0 +1,108 @@
+//! Sync points, and the choice among the files of a lost slot.
+
+use super::*;
+use crate::map::write_logs::{LogChange, LogStatus};
+
+fn report(map: &mut Map, by: Member, status: LogStatus, synced: u64) {
+    apply(map, Command::WriteLog { by, change: LogChange::Report { status, synced, wanted: 0 } });
+}
+
+/// Returns a primary and a backup that have both synced point 1.
+fn logging_pair() -> (Map, Member, Member) {
+    let (mut map, a, b) = pair();
+    apply(&mut map, Command::EnableVersion6);
+    for by in [a, b] {
+        apply(&mut map, Command::Snapshot { by, change: SnapshotChange::Set { is_saving: true } });
+        report(&mut map, by, LogStatus::Current, 1);
+    }
+    (map, a, b)
+}
+
+/// Restarts the node of `saved`, which finds only a log.
+fn return_with_log(map: &mut Map, name: &str, saved: Member) -> Member {
+    let by = start_with(map, name, |_| {});
+    apply(map, Command::WriteLog { by, change: LogChange::Defer { saved } });
+    by
+}
+
+fn next_files(map: &Map) -> Option<Member> {
+    map.next_snapshot_of(map.slot(map.slots().next().unwrap()))
+}
+
+#[test]
+fn point_is_stable_once_every_current_log_has_it() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Current, 5);
+    assert!(map.is_stable(1) && !map.is_stable(2));
+    report(&mut map, b, LogStatus::Current, 3);
+    assert_eq!(map.stable_sync_point(), 3);
+    assert_eq!([a, b].map(|it| map.write_log(it).unwrap().confirmed), [3, 3]);
+
+    report(&mut map, b, LogStatus::Stalled, 3);
+    report(&mut map, a, LogStatus::Current, 6);
+    assert_eq!([a, b].map(|it| map.write_log(it).unwrap().confirmed), [6, 3]);
+}
+
+#[test]
+fn overtaken_report_does_not_vouch_for_a_log() {
+    let (mut map, _, b) = logging_pair();
+    report(&mut map, b, LogStatus::Behind, 3);
+    report(&mut map, b, LogStatus::Current, 2);
+    assert_eq!(map.write_log(b).unwrap().status, LogStatus::Behind);
+}
+
+#[test]
+fn death_of_a_member_confirms_nothing() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Current, 5);
+    apply(&mut map, Command::DeclareDead { member: b, term: None });
+    assert_eq!(map.write_log(a).unwrap().confirmed, 1);
+}
+
+#[test]
+fn successor_confirms_no_point_of_a_member_whose_death_is_unnoticed() {
+    let (mut map, _, b) = logging_pair();
+    report(&mut map, b, LogStatus::Current, 2);
+    let successor = start_with(&mut map, "a", |_| {});
+    let batch = all(&map);
+    apply(&mut map, Command::SetTransferTargets { batch, members: vec![successor], term: 1 });
+    report(&mut map, successor, LogStatus::Current, 3);
+    assert_eq!(map.write_log(b).unwrap().confirmed, 1);
+}
+
+#[test]
+fn current_log_goes_before_that_of_a_stalled_primary() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Stalled, 1);
+    // Both die in one entry of the metadata log, so that both stay in sync.
+    let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
+    map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+    return_with_log(&mut map, "a", a);
+    assert_eq!(next_files(&map), None, "the better log is awaited");
+    return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(b));
+}
+
+#[test]
+fn node_whose_disk_is_full_lets_the_other_replica_go_first() {
+    let (mut map, a, b) = logging_pair();
+    let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
+    map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+    let successor = return_with_log(&mut map, "a", a);
+    return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(a));
+    report(&mut map, successor, LogStatus::Stalled, 0);
+    assert_eq!(next_files(&map), Some(b));
+}
+
+#[test]
+fn log_of_a_primary_that_failed_first_goes_after_that_of_its_backup() {
+    let (mut map, a, b) = logging_pair();
+    apply(&mut map, Command::DeclareDead { member: a, term: None });
+    report(&mut map, b, LogStatus::Current, 2);
+    apply(&mut map, Command::DeclareDead { member: b, term: None });
+    return_with_log(&mut map, "a", a);
+    assert_eq!(next_files(&map), None, "the later log is awaited");
+    return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(b));
+}

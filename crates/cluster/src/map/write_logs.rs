@@ -1,0 +1,188 @@
+//! The state of the members' write logs (docs/design/write-log.md).
+//!
+//! A *sync point* divides the changes of all nodes into those before it and those after it. It is
+//! *stable* once every member on which the slots depend has synced its log up to there. Members
+//! report their logs only while someone wants a stable point, so most writes never reach the map.
+//!
+//! Invariant: members that fail together keep the same confirmed point. Only the report of a member
+//! that the slots depend on advances it, and not the death of another.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ringhold_types::id::Member;
+
+use super::{Map, SlotConfig};
+use crate::codec::{encoded_enum, encoded_struct};
+use crate::testing::mutants::{Rule, without};
+
+/// How much of a member's replicas its log has, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogStatus {
+    /// All but the last second.
+    Current,
+    /// The disk is slow or fails. No write has relied on another member's log for long.
+    Stalled,
+    /// It lacks older writes, so only an operator may let it be served.
+    #[default]
+    Behind,
+}
+encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind });
+
+/// What the map knows about the log of one member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogRecord {
+    pub status: LogStatus,
+    /// The last sync point that the member has reported as synced.
+    pub synced: u64,
+    /// The last stable point that it has synced.
+    pub confirmed: u64,
+    /// Whether its successor has found this log but no snapshot.
+    pub is_deferred: bool,
+}
+encoded_struct!(LogRecord { status, synced, confirmed, is_deferred });
+
+impl LogRecord {
+    /// Returns a key that sorts the better log first. The log of a member that has failed before
+    /// the others would end in the middle of their transactions.
+    pub(super) fn rank(self) -> (LogStatus, Reverse<u64>) {
+        if without(Rule::LogRank) {
+            return (LogStatus::Current, Reverse(0));
+        }
+        (self.status, Reverse(self.confirmed))
+    }
+}
+
+/// A member's request about the write logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogChange {
+    /// Reports the member's own log, and the point that it needs to become stable.
+    Report { status: LogStatus, synced: u64, wanted: u64 },
+    /// Asks all members to sync up to `point`.
+    Want { point: u64 },
+    /// Lets the other replicas go first, because the predecessor `saved` has left only a log.
+    Defer { saved: Member },
+}
+encoded_enum!(LogChange, "log change" {
+    1 => Report { status, synced, wanted },
+    2 => Want { point },
+    3 => Defer { saved },
+});
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct WriteLogs {
+    wanted: u64,
+    stable: u64,
+    /// The live members that log, and the dead ones that an in-sync set still lists.
+    records: BTreeMap<Member, LogRecord>,
+}
+encoded_struct!(WriteLogs { wanted, stable, records });
+
+impl Map {
+    /// Returns the record of `member`, or `None` if it keeps no write log.
+    #[must_use]
+    pub fn write_log(&self, member: Member) -> Option<LogRecord> {
+        self.version_6.as_ref()?.write_logs.records.get(&member).copied()
+    }
+
+    /// Returns the highest sync point that a member has asked for.
+    #[must_use]
+    pub fn wanted_sync_point(&self) -> u64 {
+        self.version_6.as_ref().map_or(0, |it| it.write_logs.wanted)
+    }
+
+    /// Returns the highest stable sync point.
+    #[must_use]
+    pub fn stable_sync_point(&self) -> u64 {
+        self.version_6.as_ref().map_or(0, |it| it.write_logs.stable)
+    }
+
+    /// Returns whether no log that the slots depend on lacks the changes up to `point`.
+    #[must_use]
+    pub fn is_stable(&self, point: u64) -> bool {
+        point <= self.stable_sync_point() || self.needed_logs().next().is_none()
+    }
+
+    /// Returns whether a live member other than `except` logs the slots of `config` promptly.
+    #[must_use]
+    pub fn has_current_log(&self, config: &SlotConfig, except: Member) -> bool {
+        config.isr.iter().any(|&member| member != except && self.logs_promptly(member))
+    }
+
+    fn logs_promptly(&self, member: Member) -> bool {
+        self.is_alive(member)
+            && self.write_log(member).is_some_and(|record| record.status == LogStatus::Current)
+    }
+
+    /// Returns the logs that a stable point waits for.
+    fn needed_logs(&self) -> impl Iterator<Item = (Member, LogRecord)> {
+        let records = self.version_6.iter().flat_map(|it| &it.write_logs.records);
+        records
+            .filter(|(member, _)| self.logs_promptly(**member) && !self.holds_no_slots(**member))
+            .map(|(member, record)| (*member, *record))
+    }
+
+    pub(super) fn change_write_logs(&mut self, by: Member, change: LogChange) {
+        let is_alive = self.is_alive(by);
+        let Some(logs) = self.write_logs_mut().filter(|_| is_alive) else { return };
+        match change {
+            LogChange::Report { status, synced, wanted } => {
+                let record = logs.records.entry(by).or_default();
+                // A report that was overtaken by a later one must not vouch for the log again.
+                if synced >= record.synced {
+                    record.status = status;
+                    record.synced = synced;
+                }
+                logs.wanted = logs.wanted.max(wanted);
+                self.advance_stable_point(by);
+            }
+            LogChange::Want { point } => logs.wanted = logs.wanted.max(point),
+            LogChange::Defer { saved } => {
+                if let Some(record) = logs.records.get_mut(&saved)
+                    && saved.node == by.node
+                    && saved != by
+                {
+                    record.is_deferred = true;
+                }
+            }
+        }
+    }
+
+    fn advance_stable_point(&mut self, reporter: Member) {
+        let needed = Vec::from_iter(self.needed_logs());
+        let mut stable = self.stable_sync_point();
+        if needed.iter().any(|(member, _)| *member == reporter) {
+            stable = stable.max(needed.iter().map(|(_, it)| it.synced).min().unwrap_or(0));
+        } else if needed.is_empty() {
+            stable = stable.max(self.write_log(reporter).map_or(0, |it| it.synced));
+        }
+        let members = Vec::from_iter(self.members());
+        let Some(logs) = self.write_logs_mut() else { return };
+        logs.stable = stable;
+        for member in members {
+            if let Some(record) = logs.records.get_mut(&member) {
+                record.confirmed = record.synced.min(stable);
+            }
+        }
+    }
+
+    /// Makes the members report again after a death. One that has failed too, unnoticed so far,
+    /// must not have a point confirmed that the dead member lacks.
+    pub(super) fn forget_unconfirmed_points(&mut self) {
+        let records = self.write_logs_mut().into_iter().flat_map(|it| it.records.values_mut());
+        records.for_each(|record| record.synced = record.confirmed);
+    }
+
+    /// Removes the records of the logs that no slot can return from.
+    pub(super) fn settle_write_logs(&mut self) {
+        let members = self.version_6.iter().flat_map(|it| it.write_logs.records.keys().copied());
+        let obsolete = members.filter(|it| !self.is_alive(*it) && self.holds_no_slots(*it));
+        for member in Vec::from_iter(obsolete) {
+            self.write_logs_mut().and_then(|logs| logs.records.remove(&member));
+        }
+    }
+
+    fn write_logs_mut(&mut self) -> Option<&mut WriteLogs> {
+        Some(&mut self.version_6_mut()?.write_logs)
+    }
+}

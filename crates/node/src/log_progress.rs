@@ -1,0 +1,231 @@
+//! How far the node's [write log](crate::write_log) has got, and what follows from that: the
+//! report to the cluster, and whether clients may write.
+//!
+//! The writer records its progress here. Another thread [reviews](LogProgress::review) it, because
+//! the writer itself may be stuck on the disk.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::write_logs::{LogChange, LogStatus};
+use ringhold_cluster::map::{Map, SlotConfig};
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_shard::write_log::{Brake, LogState, Scope};
+use ringhold_types::time::{Duration, Instant};
+
+use crate::telemetry::lock;
+
+/// A write that takes this long counts as a stall.
+pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
+/// A log that has been stalled for this long beside a current one is behind.
+const BEHIND_TIME: Duration = Duration::from_secs(1);
+/// After this long, a disk counts as failed.
+const FAILURE_TIME: Duration = Duration::from_secs(10);
+/// Interval at which a report is repeated until the map shows it.
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
+/// Writes wait while the backlog exceeds the memory limit divided by this, within these bounds.
+const BACKLOG_DIVISOR: u64 = 16;
+const BACKLOG_LEN_MIN: u64 = 1 << 20;
+const BACKLOG_LEN_MAX: u64 = 32 << 20;
+/// A backup cannot make writes wait, so it drops a backlog of this many times that size.
+const GAP_FACTOR: u64 = 4;
+
+/// The write log as the rest of the node sees it.
+#[derive(Debug, Default)]
+pub struct LogProgress {
+    pub state: Arc<LogState>,
+    progress: Mutex<Progress>,
+}
+
+/// What the writer has recorded.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
+pub(crate) struct Progress {
+    pub(crate) scope: Scope,
+    pub(crate) is_started: bool,
+    /// Whether the files have all logged entries.
+    pub(crate) is_whole: bool,
+    /// Whether they lack some because records were dropped.
+    pub(crate) has_lost_records: bool,
+    pub(crate) is_compacting: bool,
+    pub(crate) files_len: u64,
+    /// The last sync point that is on the disk, and the last that a replay would reach.
+    pub(crate) synced: u64,
+    pub(crate) safe: u64,
+    /// The point up to which the writer must sync at once.
+    pub(crate) requested: u64,
+    /// The point that the transactions in this log need to become stable.
+    pub(crate) wanted: u64,
+    pub(crate) writing_since: Option<Instant>,
+    /// Whether the last write was slow or had failed before.
+    pub(crate) is_lagging: bool,
+    pub(crate) error: Option<String>,
+    stalled_since: Option<Instant>,
+    is_left_behind: bool,
+    sent: Option<(LogChange, Instant)>,
+}
+
+/// The state of the log, for an operator.
+#[derive(Clone, Debug, Default)]
+pub struct LogSummary {
+    /// [`Scope::Off`] until the cluster has feature version 6.
+    pub scope: Scope,
+    /// The bytes of the files.
+    pub files_len: u64,
+    pub is_compacting: bool,
+    /// Whether the disk is slow or fails, or the log has yet to make up for that.
+    pub is_stalled: bool,
+    /// Why the last write has failed.
+    pub error: Option<String>,
+}
+
+/// The other logs of this member's slots.
+#[derive(Clone, Copy, Default)]
+struct Cover {
+    /// Whether one takes writes that this log lacks.
+    has_any: bool,
+    /// Whether there is one for each slot that this member serves.
+    has_all: bool,
+}
+
+impl Cover {
+    fn of(View { map, me, .. }: &View) -> Self {
+        let is_covered = |config: &SlotConfig| map.has_current_log(config, *me);
+        let is_own =
+            |config: &SlotConfig| config.isr.contains(me) || config.transfer_id_of(*me).is_some();
+        let configs = || map.configs().map(|(config, _)| config);
+        Self {
+            has_any: configs().any(|config| is_own(config) && is_covered(config)),
+            has_all: configs().all(|config| config.primary != Some(*me) || is_covered(config)),
+        }
+    }
+}
+
+impl LogProgress {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Progress> {
+        lock(&self.progress)
+    }
+
+    /// Lets the writer start, once the cluster has feature version 6. Only one scope is ever set.
+    pub fn turn_on(&self, scope: Scope) {
+        self.lock().scope = scope;
+        self.state.wake();
+    }
+
+    #[must_use]
+    pub fn summary(&self) -> LogSummary {
+        let progress = self.lock();
+        LogSummary {
+            scope: if progress.is_started { progress.scope } else { Scope::Off },
+            files_len: progress.files_len,
+            is_compacting: progress.is_compacting,
+            is_stalled: progress.stalled_since.is_some() || progress.has_lost_records,
+            error: progress.error.clone(),
+        }
+    }
+
+    /// Makes the writer sync all changes so far, and returns the point that follows them.
+    pub fn request_sync(&self) -> u64 {
+        let point = self.state.point();
+        self.lock().requested = point;
+        self.state.wake();
+        point
+    }
+
+    /// Returns whether a crash would keep the logged changes up to `point`, and needs no operator.
+    /// That holds too if there is no log.
+    #[must_use]
+    pub fn is_safe(&self, point: u64, View { map, me, .. }: &View) -> bool {
+        let progress = self.lock();
+        let is_current = map.write_log(*me).is_some_and(|it| it.status == LogStatus::Current);
+        progress.scope == Scope::Off
+            || !map.has_version_6()
+            || is_current && progress.is_whole && progress.safe >= point
+    }
+
+    /// Follows a map that the shards have applied.
+    pub(crate) fn follow(&self, map: &Map) {
+        let point = map.wanted_sync_point().max(map.stable_sync_point());
+        if point > 0 {
+            self.state.raise_point(point.saturating_add(1));
+        }
+        self.state.wake();
+    }
+
+    /// Sets the brake on writes, and returns a report if one is due. `limit` is the node's memory
+    /// limit in bytes.
+    pub fn review(&self, view: &View, limit: u64, now: Instant) -> Option<Command> {
+        let progress = &mut *self.lock();
+        if !progress.is_started {
+            return None;
+        }
+        let record = view.map.write_log(view.me);
+        let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
+        let is_stuck = progress.error.is_some() || write_time >= STALL_TIME;
+        let has_failed = progress.error.is_some() || write_time >= FAILURE_TIME;
+        let stall_time = progress.note_stall(is_stuck, now);
+        let is_unwell = stall_time.is_some() || !progress.is_whole;
+        let cover = if is_unwell { Cover::of(view) } else { Cover::default() };
+        let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
+        progress.is_left_behind |= cover.has_any && stall_time >= Some(BEHIND_TIME);
+
+        let backlog_len_max = (limit / BACKLOG_DIVISOR).clamp(BACKLOG_LEN_MIN, BACKLOG_LEN_MAX);
+        let is_overflowing = self.state.backlog_len() > GAP_FACTOR * backlog_len_max;
+        if cover.has_any && is_marked && is_overflowing {
+            mark("log.gap");
+            self.state.has_gap.store(true, Relaxed);
+            progress.is_whole = false;
+            progress.has_lost_records = true;
+            // The shards drop their records when a section ends.
+            self.state.end_point();
+        }
+        let brake = if cover.has_all && is_marked {
+            Brake::Off
+        } else if has_failed && !cover.has_all {
+            Brake::Refuse
+        } else if is_stuck || progress.has_lost_records {
+            Brake::Wait
+        } else {
+            Brake::OnBacklog
+        };
+        self.state.set_limits(backlog_len_max, brake);
+
+        let status = progress.status(view);
+        let wanted = progress.wanted.max(view.map.wanted_sync_point());
+        if record.is_some_and(|it| it.status == status && it.confirmed >= wanted) {
+            return None;
+        }
+        let change = LogChange::Report { status, synced: progress.synced, wanted: progress.wanted };
+        let is_repeated =
+            |(sent, at): (LogChange, Instant)| sent == change && now.since(at) < RESEND_INTERVAL;
+        if progress.sent.is_some_and(is_repeated) {
+            return None;
+        }
+        progress.sent = Some((change, now));
+        Some(Command::WriteLog { by: view.me, change })
+    }
+}
+
+impl Progress {
+    /// Returns for how long the log has been stalled, if it is.
+    fn note_stall(&mut self, is_stuck: bool, now: Instant) -> Option<Duration> {
+        if is_stuck || self.is_lagging {
+            return Some(now.since(*self.stalled_since.get_or_insert(now)));
+        }
+        self.stalled_since = None;
+        self.is_left_behind = false;
+        None
+    }
+
+    fn status(&self, view: &View) -> LogStatus {
+        if !self.is_whole || self.is_left_behind {
+            LogStatus::Behind
+        } else if self.stalled_since.is_some() && !view.is_standalone() {
+            LogStatus::Stalled
+        } else {
+            LogStatus::Current
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Writing the log of a standalone node, and replaying it in another process.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_shard::testing::map_of_release;
+use ringhold_shard::write_log::Scope;
+use ringhold_store::entry::Eviction;
+use ringhold_types::time::Duration;
+
+use super::*;
+use crate::snapshot::load::Purpose;
+use crate::write_log::file::{HEADER_LEN, LogError, header};
+use crate::write_log::fuzzing;
+use crate::write_log::outline::Outline;
+use crate::write_log::replay::{Destination, OnLoss, Replay};
+use crate::write_log::writer::{Job, LogWriter, WriterStep};
+
+/// A node with its writer and its files.
+struct Logged {
+    world: World,
+    writer: LogWriter,
+    files: BTreeMap<u32, Vec<u8>>,
+    is_complete: bool,
+    compactions: u32,
+}
+
+fn map() -> Map {
+    map_of_release("a", 6)
+}
+
+impl Logged {
+    fn new(world: World, scope: Scope, compaction_len_min: u64) -> Self {
+        world.node.latest_view.set(Arc::new(view_of(&map())));
+        world.node.write_log.turn_on(scope);
+        let writer = LogWriter::new(compaction_len_min);
+        let files = BTreeMap::new();
+        let mut logged = Self { world, writer, files, is_complete: false, compactions: 0 };
+        logged.set_policy(Eviction::Cached);
+        logged.sync();
+        logged
+    }
+
+    fn protecting() -> Self {
+        Self::new(World::resp(), Scope::Protected, u64::MAX)
+    }
+
+    fn set_policy(&self, eviction: Eviction) {
+        for mut shard in self.world.shards.write_each() {
+            shard.configure(NAMESPACE, None, eviction, self.world.now).unwrap();
+        }
+    }
+
+    /// Returns whether the writer has more to do.
+    fn step(&mut self) -> bool {
+        let World { shards, node, now, .. } = &self.world;
+        match self.writer.poll(shards, node, *now) {
+            WriterStep::Wait(_) => return false,
+            WriterStep::Again => return true,
+            WriterStep::Run(Job::Append { number, parts, .. }) => {
+                let file = self.files.entry(*number).or_default();
+                file.extend(parts.concat());
+                let header = header(file.len() as u64);
+                file[..HEADER_LEN].copy_from_slice(&header);
+            }
+            WriterStep::Run(Job::Complete { number }) => {
+                self.files.retain(|other, _| other >= number);
+                self.compactions += u32::from(std::mem::replace(&mut self.is_complete, true));
+            }
+            WriterStep::Run(Job::Remove { .. }) => panic!("no records are dropped"),
+        }
+        self.writer.finish(Ok(()), node, now.instant);
+        node.write_log.review(&view_of(&map()), node.budget.limit(), now.instant);
+        true
+    }
+
+    /// Lets half a second pass on the monotonic clock, so that a sync is due.
+    fn pass_period(&mut self) {
+        self.world.now.instant = self.world.now.instant.after(Duration::from_millis(500));
+    }
+
+    fn sync(&mut self) {
+        self.pass_period();
+        while self.step() {}
+    }
+
+    fn write(&mut self, commands: &str) {
+        self.world.replies(commands);
+        self.sync();
+    }
+
+    fn recovered(&self) -> World {
+        recover(&Vec::from_iter(self.files.values().map(Vec::as_slice)), 0)
+    }
+}
+
+/// Returns a node that has replayed `files` after `elapsed_s` seconds.
+fn recover(files: &[&[u8]], elapsed_s: u64) -> World {
+    let mut world = World::resp();
+    world.now.unix_micros += elapsed_s * 1_000_000;
+    let World { shards, node, now, .. } = &world;
+    let outline = Outline::read(files.iter().copied(), u64::MAX);
+    assert!(outline.damage.is_none(), "{:?}", outline.damage);
+    let map = &map();
+    let request =
+        LoadRequest { saved: FIRST_MEMBER, slots: SlotSet::all(), purpose: Purpose::Restore };
+    let destination = Destination { map, shards, node, now: *now };
+    let mut replay =
+        Replay::begin(files.to_vec(), &outline, &request, OnLoss::Fail, destination).unwrap();
+    while replay.step(shards, node, *now).unwrap().is_none() {}
+    Access::each(shards).read_each(ShardState::check_invariants);
+    world
+}
+
+/// Returns the replies to `commands`, including errors.
+fn outputs(world: &mut World, commands: &str) -> Vec<Vec<u8>> {
+    let output = |command| {
+        world.run_batch(format!("{command}\r\n").as_bytes());
+        world.batch.output().bytes.clone()
+    };
+    commands.split("; ").map(output).collect()
+}
+
+#[test]
+fn every_type_returns_from_a_base() {
+    for (count, len) in [(3, 5), (300, 1000)] {
+        let mut log = Logged::new(World::with_every_type(count, len), Scope::All, u64::MAX);
+        assert!(log.recovered().replies(READS) == log.world.replies(READS), "{count} elements");
+    }
+}
+
+#[test]
+fn every_sync_is_recovered_exactly_beside_compactions() {
+    let reads = reads_of_changes();
+    let mut compactions = 0;
+    for seed in 0..12 {
+        let mut prng = Prng::new(seed);
+        let (count, len) = if seed % 3 == 0 { (5, 5) } else { (120, 1000) };
+        let mut log = Logged::new(World::with_every_type(count, len), Scope::All, 0);
+        for round in 0..60 {
+            change_randomly(&mut log.world, &mut prng, 2 * seed);
+            if prng.chance(1, 8) {
+                log.world.node.write_log.state.needs_base.store(true, Relaxed);
+            }
+            // The scan of a compaction takes several rounds.
+            log.pass_period();
+            (0..2 + prng.below(12)).for_each(|_| _ = log.step());
+            if round % 5 == 0 {
+                let point = log.world.node.write_log.request_sync();
+                while log.writer.synced() < point {
+                    assert!(log.step());
+                }
+                let is_equal =
+                    outputs(&mut log.recovered(), &reads) == outputs(&mut log.world, &reads);
+                assert!(is_equal, "seed {seed}, round {round}");
+            }
+        }
+        compactions += log.compactions;
+    }
+    assert!(compactions > 12, "{compactions} compactions");
+}
+
+#[test]
+fn disk_that_never_catches_up_does_not_put_off_the_compaction() {
+    let mut log = Logged::new(World::with_every_type(100, 1000), Scope::All, 0);
+    let write = format!("SET k {}", "v".repeat(30_000));
+    for _ in 0..2000 {
+        log.world.replies(&write);
+        log.pass_period();
+        log.step();
+    }
+    let len: usize = log.files.values().map(Vec::len).sum();
+    assert!(log.compactions > 1 && len < 10 << 20, "{len} bytes");
+}
+
+#[test]
+fn cache_writes_nothing() {
+    let mut log = Logged::protecting();
+    log.write("SET a 1 EX 100; SET a 2 EX 100; SET b 1 PX 500; DEL a; FLUSHDB");
+    assert!(log.files.is_empty());
+}
+
+#[test]
+fn entry_enters_and_leaves_the_log_with_its_ttl() {
+    let mut log = Logged::protecting();
+    log.write("SET gains 1; SET replaced 1; RPUSH loses a; EXPIRE loses 100; RPUSH loses b");
+    log.write("EXPIRE gains 100; SET replaced 2 EX 100; PERSIST loses; RPUSH loses c");
+    let found = log.recovered().replies("EXISTS gains replaced; LLEN loses");
+    assert_eq!(found, ":0\r\n:3\r\n");
+}
+
+#[test]
+fn change_of_the_policy_changes_the_logged_entries() {
+    let mut log = Logged::protecting();
+    log.write("SET lasting 1; SET expiring 1 EX 100");
+    log.set_policy(Eviction::Off);
+    log.sync();
+    assert_eq!(log.recovered().replies("DBSIZE"), ":2\r\n");
+
+    log.set_policy(Eviction::All);
+    log.write("DEL lasting");
+    assert_eq!(log.recovered().replies("DBSIZE"), ":0\r\n");
+}
+
+#[test]
+fn deleted_and_flushed_entries_stay_away() {
+    let mut log = Logged::protecting();
+    log.write("MSET a 1 b 2; RPUSH l x");
+    log.write("FLUSHDB; SET c 3; SET d 4; RPUSH l y");
+    log.write("DEL c; LPOP l");
+    assert_eq!(log.recovered().replies("DBSIZE; GET d"), ":1\r\n$1\r\n4\r\n");
+}
+
+#[test]
+fn small_edit_of_a_large_value_takes_a_small_record() {
+    let mut log = Logged::new(World::with_every_type(300, 1000), Scope::All, u64::MAX);
+    let before = log.files[&1].len();
+    log.write("HSET {t}h g w; RPUSH {t}l a; SETBIT {t}bits 7 1; ZADD {t}z 1 a; PEXPIRE {t}l 9999");
+    assert!(log.files[&1].len() - before < 500, "{} bytes", log.files[&1].len() - before);
+}
+
+#[test]
+fn downtime_counts_toward_ttls() {
+    let log = Logged::new(World::with_every_type(1, 1), Scope::All, u64::MAX);
+    let ttls = recover(&[&log.files[&1]], 20).replies("TTL {t}s; HTTL {t}h FIELDS 1 f");
+    assert_eq!(ttls, ":80\r\n*1\r\n:30\r\n");
+}
+
+#[test]
+fn torn_end_is_dropped_and_any_other_damage_is_reported() {
+    let mut log = Logged::protecting();
+    log.write("SET a 1");
+    let synced = log.files[&1].clone();
+    log.write("MSET a 2 b 2");
+    let mut file = log.files[&1].clone();
+    file[..HEADER_LEN].copy_from_slice(&synced[..HEADER_LEN]);
+
+    for at in HEADER_LEN..file.len() {
+        let mut changed = file.clone();
+        changed[at] ^= 1 << (at % 8);
+        for bytes in [&file[..at], &changed] {
+            let Outline { damage, lens, .. } = Outline::read([bytes], 0);
+            if at < synced.len() {
+                assert!(matches!(damage, Some((0, LogError::Damaged(_)))), "{at}: {damage:?}");
+            } else {
+                assert!(damage.is_none() && lens == [synced.len() as u64], "{at}: {damage:?}");
+            }
+        }
+    }
+    let torn = &file[..file.len() - 1];
+    assert_eq!(recover(&[torn], 0).replies("GET a; DBSIZE"), "$1\r\n1\r\n:1\r\n");
+}
+
+#[test]
+fn random_changes_to_records_keep_the_store_valid() {
+    let log = Logged::new(World::with_every_type(3, 5), Scope::All, u64::MAX);
+    let records = fuzzing::records_of(&log.files[&1]);
+    assert_eq!(fuzzing::replay(&records), 7);
+    let mut prng = Prng::new(1);
+    for _ in 0..40 {
+        let mut changed = records.clone();
+        let at = usize::try_from(prng.below(changed.len() as u64)).unwrap();
+        changed[at] ^= 1 << prng.below(8);
+        assert!(fuzzing::replay(&changed) <= 8);
+    }
+}

@@ -1,0 +1,417 @@
+//! Decides what a node writes to its log and when. The caller does the I/O.
+//!
+//! ```text
+//! new file ──the shards scan their entries into it──▶ its base is written
+//!          ──a replay would reach that point────────▶ complete: the earlier files go
+//!          ──it outgrows the logged entries─────────▶ the next file begins
+//! ```
+//!
+//! Changes go to the newest file throughout. A write that fails is repeated, so the files have no
+//! gap unless the [backlog was dropped](crate::log_progress).
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_shard::locks::Shards;
+use ringhold_shard::write_log::{SCAN_STEP_LEN, Scope, Section};
+use ringhold_types::id::MapIdx;
+use ringhold_types::time::{Duration, Instant, Now};
+
+use super::file::{Encoder, Generations, Mark, Origin};
+use crate::log_progress::STALL_TIME;
+use crate::state::{BatchContext, NodeState};
+
+/// The interval between two syncs. The rest of the promised second is for the disk, and for the
+/// confirmation of transactions.
+const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a write that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
+/// may split a transaction. Otherwise a crash would undo every write since.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// A shorter file is not compacted, in bytes.
+pub const COMPACTION_LEN_MIN: u64 = 64 << 20;
+/// Nor is one below the memory in use divided by this, because the scan passes cached entries too.
+const SCAN_DIVISOR: u64 = 32;
+
+/// An operation on the files.
+#[derive(Debug)]
+pub enum Job {
+    /// Cut file `number` to `offset` bytes, append `parts`, and sync it. Then overwrite its
+    /// [header](super::file::header), without a sync. At offset 0 the file is new and incomplete.
+    Append { number: u32, offset: u64, parts: Vec<Vec<u8>> },
+    /// Durably mark file `number` as complete. Then remove the earlier files.
+    Complete { number: u32 },
+    /// Remove the incomplete file `number`, if it exists.
+    Remove { number: u32 },
+}
+
+/// The next action for the caller of [`LogWriter::poll`].
+#[derive(Debug)]
+pub enum WriterStep<'a> {
+    /// Run the job, and then call [`LogWriter::finish`].
+    Run(&'a Job),
+    /// Poll again at once.
+    Again,
+    /// Poll again at this time, or when the [waker](ringhold_shard::write_log::LogState::waker) is
+    /// called.
+    Wait(Option<Instant>),
+}
+
+/// The newest file. Its length is 0 until there is something to log.
+#[derive(Debug, Default)]
+struct File {
+    number: u32,
+    encoder: Encoder,
+    previous_len: u64,
+    is_complete: bool,
+    /// The shard that is being scanned for its base.
+    scanned_idx: usize,
+    /// The point that follows the base, once the scan has ended.
+    base_point: Option<u64>,
+    /// The bytes of the base, and the memory that its entries took.
+    base_len: u64,
+    base_memory: u64,
+}
+
+/// What an append achieves.
+#[derive(Debug, Default)]
+struct Flush {
+    point: u64,
+    backlog_len: u64,
+    waived: u64,
+}
+
+/// The log of one member.
+#[derive(Debug, Default)]
+pub struct LogWriter {
+    compaction_len_min: u64,
+    file: File,
+    /// The bytes of the earlier files.
+    earlier_len: u64,
+    job: Option<Job>,
+    flush: Flush,
+    /// The bytes that a scan may go through before the next append.
+    scan_share_len: u64,
+    retry_at: Instant,
+    sync_at: Instant,
+    synced: u64,
+    /// The sections with transactions that a replay would not apply, and when they ended.
+    unconfirmed: VecDeque<(u64, Instant)>,
+    /// The last section with transactions.
+    transaction_point: u64,
+    waived: u64,
+    /// The confirmed point, if the cluster has been stuck at it for too long.
+    stuck_at: Option<u64>,
+    /// Those that the log has, and the last map that they were compared with.
+    generations: Option<Generations>,
+    compared_at: MapIdx,
+    /// The memory of the logged entries at the last periodic sync, in bytes.
+    logged_len: u64,
+    /// The free bytes of the disk after the last job.
+    pub free_len: u64,
+}
+
+impl LogWriter {
+    /// Creates a writer that compacts no file below `compaction_len_min` bytes.
+    #[must_use]
+    pub fn new(compaction_len_min: u64) -> Self {
+        Self { compaction_len_min, free_len: u64::MAX, ..Self::default() }
+    }
+
+    /// Returns the last sync point that is on the disk.
+    #[must_use]
+    pub fn synced(&self) -> u64 {
+        self.synced
+    }
+
+    /// Does a bounded amount of work, for which it waits for the locks of the shards.
+    pub fn poll(&mut self, shards: &Shards, node: &NodeState, now: Now) -> WriterStep<'_> {
+        let ctx = BatchContext { shards, node, now };
+        let scope = node.write_log.lock().scope;
+        let view = node.latest_view.get().filter(|it| it.map.has_version_6());
+        let Some(view) = view.filter(|_| scope != Scope::Off) else {
+            return WriterStep::Wait(None);
+        };
+        if self.file.number == 0 {
+            shards.write_each().for_each(|mut it| it.start_write_log(scope, &node.content_types));
+            self.begin_file(0, ctx);
+        } else if node.write_log.state.has_gap.swap(false, Relaxed) {
+            self.start_over(ctx);
+        }
+        match self.job {
+            None => self.advance(&view, ctx),
+            Some(_) if now.instant < self.retry_at => WriterStep::Wait(Some(self.retry_at)),
+            Some(ref job) => {
+                node.write_log.lock().writing_since = Some(now.instant);
+                WriterStep::Run(job)
+            }
+        }
+    }
+
+    /// Takes the result of the job, or the text of its error.
+    pub fn finish(&mut self, result: Result<(), String>, node: &NodeState, now: Instant) {
+        let progress = &mut *node.write_log.lock();
+        let is_slow = progress.writing_since.take().is_some_and(|it| now.since(it) >= STALL_TIME);
+        let has_failed_before = mem::replace(&mut progress.error, result.err()).is_some();
+        if progress.error.is_some() {
+            self.retry_at = now.after(RETRY_INTERVAL);
+            return;
+        }
+        match self.job.take().expect("a job has run") {
+            Job::Append { .. } => {
+                let Flush { point, backlog_len, waived } = mem::take(&mut self.flush);
+                node.write_log.state.remove_backlog(backlog_len);
+                self.scan_share_len = backlog_len / 2;
+                self.synced = point;
+                self.waived = waived;
+                progress.is_lagging = false;
+            }
+            Job::Complete { .. } => {
+                self.file.is_complete = true;
+                self.earlier_len = 0;
+            }
+            Job::Remove { .. } => {}
+        }
+        progress.is_lagging |= is_slow || has_failed_before;
+    }
+
+    /// Takes the next step while no job is due.
+    fn advance(&mut self, view: &View, ctx: BatchContext<'_>) -> WriterStep<'static> {
+        let state = &ctx.node.write_log.state;
+        let confirmed = view.map.write_log(view.me).map_or(0, |it| it.confirmed);
+        self.unconfirmed.retain(|(point, _)| *point > confirmed.max(self.waived));
+        if self.has_safe_base() && !self.file.is_complete && self.file.encoder.len > 0 {
+            self.job = Some(Job::Complete { number: self.file.number });
+            return WriterStep::Again;
+        }
+        let is_requested = self.publish(ctx.node);
+        let is_periodic = is_requested || state.point() > 0 && ctx.now.instant >= self.sync_at;
+        // A disk that is always busy must not put off the compaction.
+        if self.file.base_point.is_none() && self.scan_share_len > 0 {
+            self.scan(ctx);
+        } else if self.needs_next_file(ctx.node) {
+            mark("log.compaction");
+            self.begin_file(self.file.encoder.len, ctx);
+        } else if is_periodic || view.map.wanted_sync_point() > self.synced {
+            self.sync_at = ctx.now.instant.after(SYNC_INTERVAL);
+            self.collect(view, confirmed, ctx);
+            if is_periodic {
+                self.end_period(ctx);
+            }
+        } else if state.is_flush_due() && state.point() > 0 {
+            self.collect(view, confirmed, ctx);
+        } else if self.file.base_point.is_none() {
+            self.scan(ctx);
+        } else {
+            return WriterStep::Wait((state.point() > 0).then_some(self.sync_at));
+        }
+        WriterStep::Again
+    }
+
+    /// Returns the last point that a replay would reach.
+    fn safe_point(&self) -> u64 {
+        self.unconfirmed.front().map_or(self.synced, |(point, _)| self.synced.min(point - 1))
+    }
+
+    fn has_safe_base(&self) -> bool {
+        self.file.base_point.is_some_and(|point| point <= self.safe_point())
+    }
+
+    /// Records the progress, and returns whether a sync is needed at once.
+    fn publish(&self, node: &NodeState) -> bool {
+        let progress = &mut *node.write_log.lock();
+        let is_unused = self.file.encoder.len == 0 && self.earlier_len == 0;
+        // A gap is announced under the same lock.
+        if (self.file.is_complete || is_unused && self.has_safe_base())
+            && !node.write_log.state.has_gap.load(Relaxed)
+        {
+            progress.is_whole = true;
+            progress.has_lost_records = false;
+        }
+        progress.is_started = true;
+        progress.is_compacting = self.earlier_len > 0;
+        progress.files_len = self.earlier_len + self.file.encoder.len;
+        progress.synced = self.synced;
+        progress.safe = self.safe_point();
+        progress.is_lagging
+            || progress.requested.max(self.file.base_point.unwrap_or(0)) > self.synced
+    }
+
+    /// Asks for the confirmation of transactions. If the sync for another member did that too, the
+    /// members would never stop syncing.
+    fn end_period(&mut self, BatchContext { shards, node, .. }: BatchContext<'_>) {
+        node.write_log.lock().wanted = self.transaction_point;
+        let len_min = self.compaction_len_min;
+        if self.file.encoder.len > len_min / 2 || self.free_len / 2 < len_min {
+            self.logged_len = shards.read_each().map(|shard| shard.logged_len()).sum();
+        } else {
+            self.logged_len = node.budget.used();
+        }
+    }
+
+    /// Ends a sync point, and prepares the append of the records before it.
+    fn collect(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {
+        let (point, sections) = take_sections(ctx);
+        let backlog_len = sections.iter().map(|it| it.records.len() as u64).sum();
+        for section in sections.iter().filter(|it| it.has_transactions) {
+            self.transaction_point = section.point;
+            self.unconfirmed.push_back((section.point, ctx.now.instant));
+        }
+        let waived = self.waive(confirmed, ctx.now.instant);
+        let offset = self.file.encoder.len;
+        let is_used = offset > 0 || self.earlier_len > 0 || !sections.is_empty();
+        if is_used && offset == 0 {
+            self.encode_start(view);
+        }
+        let generations = if is_used { self.new_generations(view) } else { None };
+        if !is_used
+            || offset > 0 && sections.is_empty() && generations.is_none() && waived == self.waived
+        {
+            self.synced = point;
+            ctx.node.write_log.lock().is_lagging = false;
+            return;
+        }
+        let clock_us = ctx.now.unix_micros;
+        let wall_ms = ctx.node.clock.wall(ctx.now).unix().0;
+        let last = Mark { point, has_transactions: false, waived, clock_us, wall_ms };
+        self.encode(sections, generations, last);
+        self.flush = Flush { point, backlog_len, waived };
+        let parts = mem::take(&mut self.file.encoder.parts);
+        self.job = Some(Job::Append { number: self.file.number, offset, parts });
+    }
+
+    /// Returns the point up to which transactions count without a confirmation.
+    fn waive(&mut self, confirmed: u64, now: Instant) -> u64 {
+        let is_overdue = |(_, since): &(u64, Instant)| now.since(*since) >= CONFIRMATION_TIMEOUT;
+        let is_stuck =
+            self.stuck_at == Some(confirmed) || self.unconfirmed.front().is_some_and(is_overdue);
+        self.stuck_at = is_stuck.then_some(confirmed);
+        if !is_stuck {
+            return self.waived;
+        }
+        mark("log.waived");
+        self.transaction_point
+    }
+
+    fn encode_start(&mut self, View { map, me, .. }: &View) {
+        let File { number, previous_len, ref mut encoder, .. } = self.file;
+        encoder.begin(&Origin { cluster: map.cluster.0, member: *me, number, previous_len });
+        encoder.generations(self.generations.get_or_insert_with(|| Generations::of(map)));
+    }
+
+    /// Returns the generations of `view` if they differ from those in the log.
+    fn new_generations(&mut self, view: &View) -> Option<Generations> {
+        if mem::replace(&mut self.compared_at, view.map.idx) == view.map.idx {
+            return None;
+        }
+        Some(Generations::of(&view.map)).filter(|it| Some(it) != self.generations.as_ref())
+    }
+
+    /// Encodes `sections` with a mark for each point, up to `last`.
+    fn encode(&mut self, sections: Vec<Section>, generations: Option<Generations>, last: Mark) {
+        let encoder = &mut self.file.encoder;
+        let mut has_transactions = false;
+        let mut sections = sections.into_iter().peekable();
+        while let Some(Section { point, has_transactions: has_own, records }) = sections.next() {
+            has_transactions |= has_own;
+            if !records.is_empty() {
+                encoder.records(records);
+            }
+            if point < last.point && sections.peek().is_none_or(|next| next.point > point) {
+                encoder.mark(&Mark { point, has_transactions, ..last });
+                has_transactions = false;
+            }
+        }
+        // The shards have cleared the slots of an old generation by the last point.
+        if let Some(generations) = generations {
+            encoder.generations(self.generations.insert(generations));
+        }
+        encoder.mark(&Mark { has_transactions, ..last });
+    }
+
+    fn needs_next_file(&self, node: &NodeState) -> bool {
+        let File { ref encoder, is_complete, base_point, base_len, base_memory, .. } = self.file;
+        if base_point.is_none_or(|point| point > self.synced) || !is_complete && encoder.len > 0 {
+            return false;
+        }
+        // Values that are compressed in memory take more in the log.
+        let scaled =
+            u128::from(self.logged_len) * u128::from(base_len) / u128::from(base_memory.max(1));
+        let needed = u64::try_from(scaled).unwrap_or(u64::MAX).min(base_len).max(self.logged_len);
+        // The old file and the new one together then stay below three times the entries.
+        let len_max = (needed / 4).saturating_mul(7).max(node.budget.used() / SCAN_DIVISOR);
+        // Once a base no longer fits beside the file, the file can only grow.
+        let with_margin = (needed / 4).saturating_mul(5);
+        let is_last_chance = self.free_len > needed
+            && self.free_len < with_margin.saturating_add(self.compaction_len_min)
+            && encoder.len > with_margin.saturating_add(self.compaction_len_min / 64);
+        encoder.len > len_max.max(self.compaction_len_min)
+            || is_last_chance
+            || node.write_log.state.needs_base.load(Relaxed)
+    }
+
+    /// Starts a file that continues one of `previous_len` bytes, and the scan for its base.
+    fn begin_file(
+        &mut self,
+        previous_len: u64,
+        BatchContext { shards, node, .. }: BatchContext<'_>,
+    ) {
+        node.write_log.state.needs_base.store(false, Relaxed);
+        self.earlier_len += self.file.encoder.len;
+        self.file = File { number: self.file.number + 1, previous_len, ..File::default() };
+        shards.write_each().for_each(|mut shard| shard.begin_base());
+    }
+
+    fn scan(&mut self, BatchContext { shards, node, .. }: BatchContext<'_>) {
+        let file = &mut self.file;
+        self.scan_share_len = self.scan_share_len.saturating_sub(SCAN_STEP_LEN as u64);
+        let mut shard = shards.write(file.scanned_idx);
+        if let Some(len) = shard.continue_base() {
+            file.base_len += len as u64;
+            return;
+        }
+        file.base_memory += shard.logged_len();
+        file.scanned_idx += 1;
+        if file.scanned_idx == shards.count() {
+            // A member that starts empty must count as logging before it gets its first slot.
+            let is_empty = file.number == 1 && file.base_len == 0;
+            file.base_point = Some(if is_empty { 0 } else { node.write_log.state.point() });
+            self.logged_len = file.base_memory;
+        }
+    }
+
+    /// Drops all that is not written yet, and starts a file that continues no other.
+    fn start_over(&mut self, ctx: BatchContext<'_>) {
+        let (_, sections) = take_sections(ctx);
+        let dropped_len: u64 = sections.iter().map(|it| it.records.len() as u64).sum();
+        ctx.node
+            .write_log
+            .state
+            .remove_backlog(dropped_len + mem::take(&mut self.flush).backlog_len);
+        self.unconfirmed.clear();
+        self.generations = None;
+        self.job = None;
+        // No replay could use the rest of an earlier attempt.
+        if !self.file.is_complete && self.file.previous_len == 0 {
+            self.job = Some(Job::Remove { number: self.file.number });
+            self.file.encoder.len = 0;
+        }
+        ctx.node.write_log.lock().error = None;
+        self.begin_file(0, ctx);
+    }
+}
+
+/// Ends a sync point. Returns it, and the sections up to there in the order of their points.
+fn take_sections(BatchContext { shards, node, .. }: BatchContext<'_>) -> (u64, Vec<Section>) {
+    let point = node.write_log.state.end_point();
+    let mut sections = Vec::new();
+    for mut shard in shards.write_each() {
+        sections.extend(shard.take_sections(point));
+    }
+    sections.sort_by_key(|section| section.point);
+    (point, sections)
+}

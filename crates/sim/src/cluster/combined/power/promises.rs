@@ -1,0 +1,198 @@
+//! What the write log has promised the applications, and the check of the entries at the end.
+//!
+//! A key must have the state of its last write that was acknowledged a second before the next
+//! crash, or a later one. A transaction is whole or absent if all nodes have crashed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_store::entry::{Lookup, RawValue};
+use ringhold_store::hash::{HashSeed, KeyHash};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, UnixTime};
+
+use crate::check::Anomaly;
+use crate::cluster::combined::DATABASE;
+use crate::cluster::node::{HASH_SEED, Node};
+use crate::cluster::{newest_map, nodes};
+use crate::time::Moment;
+use crate::world::World;
+
+/// The writes that a crash may undo.
+const LOSS_TIME: Duration = Duration::from_secs(1);
+/// The same if a disk or another node has failed just before, so that a point is not confirmed.
+const LOSS_TIME_AFTER_FAULT: Duration = Duration::from_millis(3200);
+
+/// A list, or a string as its only element. A missing key has no elements.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct State {
+    pub(super) elements: VecDeque<String>,
+    pub(super) has_ttl: bool,
+}
+
+/// A command on one key.
+#[derive(Clone, Debug)]
+pub(super) enum Write {
+    Set(String),
+    Append(String),
+    Push(Vec<String>),
+    Pop,
+    Expire,
+    Persist,
+    Delete,
+    /// The key gets this state from another.
+    Rename(State),
+}
+
+impl Write {
+    pub(super) fn applied_to(&self, mut state: State) -> State {
+        match self {
+            Self::Set(value) => return State { elements: [value.clone()].into(), has_ttl: false },
+            Self::Append(tail) => {
+                let head = state.elements.pop_front().unwrap_or_default();
+                state.elements.push_back(head + tail);
+            }
+            Self::Push(elements) => state.elements.extend(elements.iter().cloned()),
+            Self::Pop => drop(state.elements.pop_front()),
+            Self::Expire => state.has_ttl = true,
+            Self::Persist => state.has_ttl = false,
+            Self::Delete => state.elements.clear(),
+            Self::Rename(other) => return other.clone(),
+        }
+        state.has_ttl &= !state.elements.is_empty();
+        state
+    }
+}
+
+/// The writes to one key, each of which began after the last had been acknowledged. Only the last
+/// can overlap a crash.
+#[derive(Debug, Default)]
+pub(super) struct KeyHistory {
+    pub(super) writes: Vec<(Write, Moment, Option<Moment>)>,
+    /// Whether a rename has overlapped a crash, so that the key may have any state of the other.
+    pub(super) is_unknown: bool,
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
+pub(super) struct Promises {
+    pub(super) keys: BTreeMap<String, KeyHistory>,
+    /// Their values add up to 0.
+    pub(super) accounts: Vec<String>,
+    /// Each with the time before it whose writes it may undo.
+    crashes: Vec<(Moment, Duration)>,
+    /// Whether the current scenario has no fault but the crash of all nodes at once.
+    pub(super) is_clean: bool,
+    pub(super) may_split_transactions: bool,
+    /// Whether entries with a TTL are logged too.
+    pub(super) logs_expiring: bool,
+}
+
+impl Promises {
+    pub(super) fn note_crash(&mut self, now: Moment) {
+        self.crashes.push((now, if self.is_clean { LOSS_TIME } else { LOSS_TIME_AFTER_FAULT }));
+    }
+
+    pub(super) fn crash_count(&self) -> usize {
+        self.crashes.len()
+    }
+
+    /// `accepted` has the slots whose loss an operator has accepted.
+    pub(super) fn check(&self, world: &World, accepted: &SlotSet) -> Result<(), Anomaly> {
+        let is_accepted = |key: &str| {
+            accepted.contains(Slot::of_key(key.as_bytes()))
+                || accepted.contains(Slot::home_of(DATABASE))
+        };
+        for (key, history) in self.keys.iter().filter(|it| !it.1.is_unknown && !is_accepted(it.0)) {
+            let found = state_of(key, world);
+            let allowed = self.allowed_states(history);
+            if !allowed.contains(&found) {
+                let sketch = |it: &State| {
+                    let len: usize = it.elements.iter().map(String::len).sum();
+                    (it.elements.len(), len, it.has_ttl)
+                };
+                let text = format!(
+                    "{key} has (elements, bytes, TTL) {:?} instead of one of {:?}; it was last \
+                     written at {:?}, and the crashes were {:?}",
+                    sketch(&found),
+                    Vec::from_iter(allowed.iter().map(sketch)),
+                    history.writes.last().map(|it| (it.1, it.2)),
+                    self.crashes
+                );
+                return Err(Anomaly { kind: "log-lost", text });
+            }
+        }
+        let balance = |key: &String| {
+            state_of(key, world)
+                .elements
+                .front()
+                .map_or(0, |it| it.parse().unwrap_or(i64::MAX / 64))
+        };
+        let sum: i64 = self.accounts.iter().map(balance).sum();
+        if sum != 0 && !self.may_split_transactions && accepted.is_empty() {
+            let text = format!("the accounts add up to {sum}; the crashes were {:?}", self.crashes);
+            return Err(Anomaly { kind: "log-split", text });
+        }
+        Ok(())
+    }
+
+    fn allowed_states(&self, history: &KeyHistory) -> Vec<State> {
+        let mut current = State::default();
+        let mut allowed = vec![State::default()];
+        for (idx, (write, sent_at, acknowledged_at)) in history.writes.iter().enumerate() {
+            let may_undo = |&(at, loss_time): &(Moment, Duration)| {
+                at >= *sent_at && acknowledged_at.is_none_or(|it| at <= it.after(loss_time))
+            };
+            let is_overlapped = |(at, _): &(Moment, Duration)| {
+                at >= sent_at && acknowledged_at.is_none_or(|it| *at <= it)
+            };
+            current = write.applied_to(current);
+            if idx + 1 == history.writes.len() && self.crashes.iter().any(is_overlapped) {
+                // It may have run on the recovered state.
+                self.add_unlogged(&mut allowed);
+                allowed
+                    .extend(Vec::from_iter(allowed.iter().map(|it| write.applied_to(it.clone()))));
+            } else if acknowledged_at.is_some() && !self.crashes.iter().any(may_undo) {
+                allowed.clear();
+            }
+            allowed.push(current.clone());
+        }
+        self.add_unlogged(&mut allowed);
+        allowed
+    }
+
+    fn add_unlogged(&self, allowed: &mut Vec<State>) {
+        if !self.logs_expiring && allowed.iter().any(|state| state.has_ttl) {
+            allowed.push(State::default());
+        }
+    }
+}
+
+/// Returns whether no transaction and no move of keys is in progress.
+pub(super) fn is_at_rest(world: &World) -> bool {
+    let has_attempts =
+        |node: &Node| node.shards().read_each().any(|shard| shard.open_attempts().next().is_some());
+    newest_map(world).is_some_and(|map| map.colocations().round.is_none())
+        && !nodes(world).any(has_attempts)
+}
+
+/// Returns the state of `key` on its primary.
+fn state_of(key: &str, world: &World) -> State {
+    let map = newest_map(world).expect("the cluster is healthy");
+    let slot_on = |node: &Node| node.slot_of(DATABASE, key.as_bytes());
+    let is_primary = |node: &&Node| map.slot(slot_on(node)).primary == node.controller().me();
+    let node = nodes(world).find(is_primary).expect("every slot has a primary");
+    let at = KeyHash { slot: slot_on(node), hash: HashSeed::new(HASH_SEED).hash(key.as_bytes()) };
+    let shard = node.shards().read(node.shards().shard_of(at.slot));
+    let Lookup::Hit(entry) = shard.store().peek(DATABASE, key.as_bytes(), at, UnixTime(0)) else {
+        return State::default();
+    };
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let elements = match entry.collection(UnixTime(0)) {
+        Some(list) => list.iter().map(|it| text(&it.name[..])).collect(),
+        None => {
+            [text(&entry.value().map(RawValue::into_bytes).expect("no value is damaged"))].into()
+        }
+    };
+    State { elements, has_ttl: entry.deadlines().hard.is_some() }
+}
