@@ -13,7 +13,7 @@ use ringhold_types::id::{Member, NodeId};
 use super::command::Batch;
 use super::node::NodeState;
 use super::slot_set::SlotSet;
-use super::write_logs::{LogRecord, LogStatus};
+use super::write_logs::{Finding, LogStatus};
 use super::{Map, SlotConfig};
 use crate::codec::encoded_enum;
 
@@ -77,15 +77,17 @@ impl Map {
     }
 
     /// Returns the member whose files of a lost slot are tried next, among those whose node has
-    /// restarted. Snapshots go before write logs, and then the primary goes first, which keeps the
-    /// slots balanced. A log also waits for an absent node whose files are known to be better.
+    /// restarted. Snapshots go before write logs, and damaged files go last. Among equals the primary
+    /// goes first, which keeps the slots balanced. All but a snapshot wait for an absent node whose
+    /// files may be better.
     #[must_use]
     pub fn next_snapshot_of(&self, config: &SlotConfig) -> Option<Member> {
         if !self.is_lost(config) {
             return None;
         }
         let rank_of = |member: &Member| {
-            self.write_log(*member).filter(|record| record.is_deferred).map(LogRecord::rank)
+            let record = self.write_log(*member).filter(|it| it.finding != Finding::Unknown)?;
+            Some((record.finding, record.rank()))
         };
         let returned = config.isr.iter().copied().filter(|member| self.has_returned(*member));
         // A node cannot restore the slot while its new log takes no writes.
@@ -96,10 +98,12 @@ impl Map {
         };
         let rank = |it: &Member| (rank_of(it), is_stalled(it), config.primary != Some(*it));
         let next = returned.min_by_key(rank)?;
-        let Some(rank) = rank_of(&next) else { return Some(next) };
+        let Some((finding, rank)) = rank_of(&next) else { return Some(next) };
         let is_better = |member: &Member| {
             self.may_return(member.node)
-                && (self.is_stopped(member.node)
+                && self.finding(*member) != Finding::Damaged
+                && (finding == Finding::Damaged
+                    || self.is_stopped(member.node)
                     || self.write_log(*member).is_some_and(|record| record.rank() < rank))
         };
         (!config.isr.iter().any(is_better)).then_some(next)

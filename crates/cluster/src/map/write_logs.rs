@@ -29,6 +29,19 @@ pub enum LogStatus {
 }
 encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind });
 
+/// What the successor of a member has reported about its files, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Finding {
+    /// Nothing, so there may be a snapshot.
+    #[default]
+    Unknown,
+    /// There is a write log, but no snapshot.
+    OnlyLog,
+    /// They cannot be loaded in full.
+    Damaged,
+}
+encoded_enum!(Finding, "finding" { 1 => Unknown, 2 => OnlyLog, 3 => Damaged });
+
 /// What the map knows about the log of one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogRecord {
@@ -37,10 +50,9 @@ pub struct LogRecord {
     pub synced: u64,
     /// The last stable point that it has synced.
     pub confirmed: u64,
-    /// Whether its successor has found this log but no snapshot.
-    pub is_deferred: bool,
+    pub finding: Finding,
 }
-encoded_struct!(LogRecord { status, synced, confirmed, is_deferred });
+encoded_struct!(LogRecord { status, synced, confirmed, finding });
 
 impl LogRecord {
     /// Returns a key that sorts the better log first. The log of a member that has failed before
@@ -60,13 +72,13 @@ pub enum LogChange {
     Report { status: LogStatus, synced: u64, wanted: u64 },
     /// Asks all members to sync up to `point`.
     Want { point: u64 },
-    /// Lets the other replicas go first, because the predecessor `saved` has left only a log.
-    Defer { saved: Member },
+    /// Lets the other replicas go first, because of what the predecessor `saved` has left.
+    Defer { saved: Member, finding: Finding },
 }
 encoded_enum!(LogChange, "log change" {
     1 => Report { status, synced, wanted },
     2 => Want { point },
-    3 => Defer { saved },
+    3 => Defer { saved, finding },
 });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +95,12 @@ impl Map {
     #[must_use]
     pub fn write_log(&self, member: Member) -> Option<LogRecord> {
         self.version_6.as_ref()?.write_logs.records.get(&member).copied()
+    }
+
+    /// Returns what is known about the files of the dead `member`.
+    #[must_use]
+    pub fn finding(&self, member: Member) -> Finding {
+        self.write_log(member).unwrap_or_default().finding
     }
 
     /// Returns the highest sync point that a member has asked for.
@@ -137,14 +155,12 @@ impl Map {
                 self.advance_stable_point(by);
             }
             LogChange::Want { point } => logs.wanted = logs.wanted.max(point),
-            LogChange::Defer { saved } => {
-                if let Some(record) = logs.records.get_mut(&saved)
-                    && saved.node == by.node
-                    && saved != by
-                {
-                    record.is_deferred = true;
-                }
+            LogChange::Defer { saved, finding } if saved.node == by.node && saved != by => {
+                // A member without a log may have left a damaged snapshot.
+                let record = logs.records.entry(saved).or_default();
+                record.finding = record.finding.max(finding);
             }
+            LogChange::Defer { .. } => {}
         }
     }
 

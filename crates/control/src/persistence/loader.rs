@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::write_logs::Finding;
 use ringhold_node::namespaces::configure;
 use ringhold_node::snapshot::file::ReadError;
 use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest, Purpose};
@@ -168,16 +169,20 @@ impl Task {
     }
 
     fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
-        if !self.restart.may_replay(request, map) {
+        if self.restart.defer(request, Finding::OnlyLog, map) {
             return;
         }
         let is_canceled = &|| self.is_canceled();
-        let Recovered { slots, is_incomplete } =
-            Recovery { shared: &self.shared, files, request, map, is_canceled }.run();
-        if is_incomplete {
+        let recovered = Recovery { shared: &self.shared, files, request, map, is_canceled }.run();
+        if !matches!(recovered, Recovered::Whole(_)) {
             self.incomplete.extend(files.for_replay());
         }
-        self.restart.loaded(&slots, &self.shared.node);
+        match recovered {
+            Recovered::Whole(slots) | Recovered::Part(slots) => {
+                self.restart.loaded(&slots, &self.shared.node);
+            }
+            Recovered::Nothing => _ = self.restart.defer(request, Finding::Damaged, map),
+        }
     }
 
     fn load(&mut self, path: &Path, request: &LoadRequest, map: &Map) -> Result<(), LoadError> {
@@ -238,6 +243,7 @@ impl Task {
         let purpose = request.purpose;
         let Some(view) = self.shared.status.view() else { return Ok(()) };
         let is_last = is_last_snapshot(&view.map, request);
+        let is_own = !matches!(error, LoadError::OtherHistory);
         let consequence = match purpose {
             Purpose::Restore => "its slots restart empty unless another node has saved them",
             Purpose::Resync => "the other nodes send the missing entries",
@@ -282,7 +288,11 @@ impl Task {
             self.await_removal(&LoadFailure { path, why });
             return Ok(());
         }
-        error!("cannot load the snapshot {name} ({why}): {consequence}");
+        if is_own && self.restart.defer(request, Finding::Damaged, &view.map) {
+            error!("cannot load the snapshot {name} ({why}): the files of other nodes go first");
+        } else {
+            error!("cannot load the snapshot {name} ({why}): {consequence}");
+        }
         self.incomplete.push(path);
         Ok(())
     }

@@ -37,11 +37,14 @@ pub(super) struct Recovery<'a> {
 }
 
 /// The result of a [`Recovery`].
-#[derive(Debug, Default)]
-pub(super) struct Recovered {
-    pub(super) slots: SlotSet,
-    /// Whether the files have entries that were not loaded.
-    pub(super) is_incomplete: bool,
+#[derive(Debug)]
+pub(super) enum Recovered {
+    /// These slots have all their logged entries.
+    Whole(SlotSet),
+    /// The files have entries that were not loaded.
+    Part(SlotSet),
+    /// The files cannot be used, or the node stops.
+    Nothing,
 }
 
 /// The reason why a log has not been loaded.
@@ -59,7 +62,7 @@ impl Recovery<'_> {
             if self.files.acceptance().exists() { OnLoss::Skip } else { OnLoss::Fail };
         loop {
             let paths = self.files.for_replay();
-            let Some(mut path) = paths.first().cloned() else { return Recovered::default() };
+            let Some(mut path) = paths.first().cloned() else { return Recovered::Nothing };
             let obstacle = match self.load(&paths, on_loss, &mut path) {
                 Ok(recovered) => return recovered,
                 Err(obstacle) => obstacle,
@@ -74,11 +77,8 @@ impl Recovery<'_> {
             };
             let path = path.display();
             if !needs_operator {
-                error!(
-                    "cannot load the write log {path}: {obstacle}. Its slots restart empty unless \
-                     another node has saved them"
-                );
-                return Recovered { slots: SlotSet::default(), is_incomplete: true };
+                error!("cannot load the write log {path}: {obstacle}. Other nodes' files go first");
+                return Recovered::Nothing;
             }
             error!(
                 "cannot load the write log {path}: {obstacle}. Its slots are unavailable until the \
@@ -87,7 +87,7 @@ impl Recovery<'_> {
             );
             while !self.files.acceptance().exists() {
                 if (self.is_canceled)() {
-                    return Recovered::default();
+                    return Recovered::Nothing;
                 }
                 std::thread::park_timeout(POLL_PERIOD);
             }
@@ -122,7 +122,7 @@ impl Recovery<'_> {
         let slots = loop {
             match replay.step(shards, node, now())? {
                 Some(slots) => break slots,
-                None if (self.is_canceled)() => return Ok(Recovered::default()),
+                None if (self.is_canceled)() => return Ok(Recovered::Nothing),
                 None => progress.report(replay.position()),
             }
             await_backlog(node, self.is_canceled);
@@ -140,11 +140,11 @@ impl Recovery<'_> {
         if dropped > 0 {
             warn!("left out {dropped} writes of the log, whose entries are damaged or do not fit");
         }
-        Ok(Recovered { slots, is_incomplete: is_damaged || dropped > 0 })
+        Ok(if is_damaged || dropped > 0 { Recovered::Part(slots) } else { Recovered::Whole(slots) })
     }
 }
 
-fn open(paths: &[PathBuf]) -> Result<Vec<BufReader<File>>, ReplayError> {
+pub(super) fn open(paths: &[PathBuf]) -> Result<Vec<BufReader<File>>, ReplayError> {
     let open =
         |path| Ok(BufReader::with_capacity(BUFFER_LEN, File::open(path).map_err(LogError::Io)?));
     paths.iter().map(open).collect()

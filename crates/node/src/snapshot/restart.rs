@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! lost slot ──this node's turn──▶ Load ──loaded──▶ Restore
-//!                                   ├───failed───▶ Forfeit ──▶ another node's turn, or a reset
-//!                                   └─only a log─▶ Defer ────▶ the others' turn, then this one's
+//!                                   ├──missing───▶ Forfeit ──▶ another node's turn, or a reset
+//!                                   └─only a log,
+//!                                     or damage──▶ Defer ────▶ the others' turn, then this one's
 //! retained slot ──no lost slot waits──▶ Load ──loaded or failed──▶ AdoptRetained ──▶ resync
 //! ```
 //!
@@ -15,7 +16,7 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::map::write_logs::LogChange;
+use ringhold_cluster::map::write_logs::{Finding, LogChange};
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 
@@ -54,8 +55,8 @@ pub struct WarmRestart {
     loaded: SlotSet,
     /// The sync point that follows the last load.
     loaded_point: u64,
-    /// The predecessor that has left only a write log.
-    deferred: Option<Member>,
+    /// The predecessor whose files must wait for those of other nodes, and why.
+    deferred: Option<(Member, Finding)>,
     has_tried_retained: bool,
 }
 
@@ -79,15 +80,16 @@ impl WarmRestart {
         self.loaded_point = node.write_log.request_sync();
     }
 
-    /// Returns whether the slots of `request` may be loaded from a write log now, for lack of a
-    /// snapshot. Otherwise the request comes again unless another node has better files.
-    pub fn may_replay(&mut self, request: &LoadRequest, map: &Map) -> bool {
-        if map.write_log(request.saved).is_some_and(|record| record.is_deferred) {
-            return true;
+    /// Lets other nodes go before the files of `request`, of which `finding` is true. The request
+    /// then comes again unless another node has better files. Returns false if the others have had
+    /// that chance, or the cluster cannot record it.
+    pub fn defer(&mut self, request: &LoadRequest, finding: Finding, map: &Map) -> bool {
+        if map.finding(request.saved) >= finding || !map.has_version_6() {
+            return false;
         }
-        self.deferred = Some(request.saved);
+        self.deferred = Some((request.saved, finding));
         self.tried = self.tried.iter().filter(|slot| !request.slots.contains(*slot)).collect();
-        false
+        true
     }
 
     /// Returns the next step, given the view that the shards have applied. A load waits until the
@@ -102,10 +104,11 @@ impl WarmRestart {
         if map.saves_snapshots(me.node) != self.is_saving {
             return propose(SnapshotChange::Set { is_saving: self.is_saving });
         }
-        if let Some(saved) = self.deferred
-            && map.write_log(saved).is_some_and(|record| !record.is_deferred)
+        if let Some((saved, finding)) = self.deferred
+            && map.finding(saved) < finding
+            && !map.holds_no_slots(saved)
         {
-            let change = LogChange::Defer { saved };
+            let change = LogChange::Defer { saved, finding };
             return RestartStep::Propose(Command::WriteLog { by: *me, change });
         }
         let is_predecessor = |member: &Member| member.node == me.node && member != me;

@@ -60,7 +60,10 @@ impl ShardState {
                 && replicas.view().map.slot(slot).isr.contains(&saved)
         });
         if is_awaited {
-            self.log.loading.insert(slot, Loading { saved, generation, is_complete: false });
+            let loading = Loading { saved, generation, is_complete: false };
+            if self.log.loading.insert(slot, loading).is_some() {
+                self.discard_load(slot);
+            }
             self.store.set_role(slot, Role::Backup);
             self.raise_version(slot, Version(version));
         }
@@ -110,15 +113,7 @@ impl ShardState {
         for (slot, loading) in self.log.loading.extract_if(.., is_decided).collect::<Vec<_>>() {
             let config = map.slot(slot);
             if config.primary != Some(*me) || config.generation != loading.generation {
-                self.log.intents.clear(slot, &self.store);
-                self.log.client_records.clear(slot);
-                self.with_version(Version::default(), |Self { store, log, .. }| {
-                    store
-                        .namespaces()
-                        .collect::<Vec<_>>()
-                        .into_iter()
-                        .for_each(|id| store.clear(id, slot, log));
-                });
+                self.discard_load(slot);
             } else {
                 // A snapshot has no receipts, and a member that has not stopped may repeat a pop.
                 self.log.receipts.note_loss(slot, self.log.now.instant);
@@ -126,6 +121,16 @@ impl ShardState {
             self.store.set_role(slot, Role::Primary);
         }
         self.store.report_roles();
+    }
+
+    fn discard_load(&mut self, slot: Slot) {
+        self.log.intents.clear(slot, &self.store);
+        self.log.client_records.clear(slot);
+        self.with_version(Version::default(), |Self { store, log, .. }| {
+            for id in Vec::from_iter(store.namespaces()) {
+                store.clear(id, slot, log);
+            }
+        });
     }
 
     /// Runs `write` so that its changes get `version`, and are neither replicated nor observed.

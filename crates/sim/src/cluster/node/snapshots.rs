@@ -6,6 +6,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::write_logs::Finding;
 use ringhold_membership::Input as MemberInput;
 use ringhold_node::snapshot::file::SavedNamespace;
 use ringhold_node::snapshot::load::{Load, LoadRequest, Purpose};
@@ -26,7 +27,7 @@ const LOG_BLOCKS_PER_TICK: usize = 100;
 #[derive(Debug)]
 pub(super) struct Snapshots {
     restart: WarmRestart,
-    load: Option<Load<Cursor<Vec<u8>>>>,
+    load: Option<(Load<Cursor<Vec<u8>>>, LoadRequest)>,
     replay: Option<Replay<Cursor<Vec<u8>>>>,
     spanned: Vec<NamespaceId>,
 }
@@ -64,15 +65,22 @@ impl Node {
     pub(super) fn step_snapshots(&mut self, now: Now, out: &mut Outputs) {
         let is_member = self.controller().me().is_some() && !self.has_exited;
         let Some(snapshots) = self.snapshots.as_mut().filter(|_| is_member) else { return };
-        if let Some(mut load) = snapshots.load.take() {
+        let view = Arc::clone(self.machine.controller().view());
+        if let Some((mut load, request)) = snapshots.load.take() {
             match load.step(&self.shards, self.worker.node(), now) {
-                Ok(None) => snapshots.load = Some(load),
+                Ok(None) => snapshots.load = Some((load, request)),
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
                     snapshots.spanned.append(&mut load.spanned);
                     snapshots.restart.loaded(&slots, self.worker.node());
                 }
-                Err(_) => out.cover("snapshot.damaged"),
+                Err(_) => {
+                    out.cover("snapshot.damaged");
+                    // The second time, an operator accepts the loss.
+                    if request.purpose == Purpose::Restore {
+                        snapshots.restart.defer(&request, Finding::Damaged, &view.map);
+                    }
+                }
             }
             return;
         }
@@ -85,7 +93,6 @@ impl Node {
             }
             return;
         }
-        let view = Arc::clone(self.machine.controller().view());
         match snapshots.restart.poll(&view, self.worker.node()) {
             RestartStep::Propose(command) => {
                 self.step_machine(now, MemberInput::Operate { command }, out);
@@ -111,12 +118,12 @@ impl Node {
         // The load itself must refuse the file of an earlier process.
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
         if !has_snapshot && !log.is_empty() && request.purpose == Purpose::Restore {
-            if snapshots.restart.may_replay(request, map) {
+            if !snapshots.restart.defer(request, Finding::OnlyLog, map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {
-            snapshots.load =
-                Load::begin(Cursor::new(file.clone()), request, map, &self.shards).ok();
+            let load = Load::begin(Cursor::new(file.clone()), request, map, &self.shards);
+            snapshots.load = load.ok().map(|load| (load, request.clone()));
         }
         self.snapshots = Some(snapshots);
     }

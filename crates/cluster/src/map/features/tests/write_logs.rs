@@ -1,7 +1,7 @@
 //! Sync points, and the choice among the files of a lost slot.
 
 use super::*;
-use crate::map::write_logs::{LogChange, LogStatus};
+use crate::map::write_logs::{Finding, LogChange, LogStatus};
 
 fn report(map: &mut Map, by: Member, status: LogStatus, synced: u64) {
     apply(map, Command::WriteLog { by, change: LogChange::Report { status, synced, wanted: 0 } });
@@ -21,8 +21,12 @@ fn logging_pair() -> (Map, Member, Member) {
 /// Restarts the node of `saved`, which finds only a log.
 fn return_with_log(map: &mut Map, name: &str, saved: Member) -> Member {
     let by = start_with(map, name, |_| {});
-    apply(map, Command::WriteLog { by, change: LogChange::Defer { saved } });
+    defer(map, by, saved, Finding::OnlyLog);
     by
+}
+
+fn defer(map: &mut Map, by: Member, saved: Member, finding: Finding) {
+    apply(map, Command::WriteLog { by, change: LogChange::Defer { saved, finding } });
 }
 
 fn next_files(map: &Map) -> Option<Member> {
@@ -105,4 +109,20 @@ fn log_of_a_primary_that_failed_first_goes_after_that_of_its_backup() {
     assert_eq!(next_files(&map), None, "the later log is awaited");
     return_with_log(&mut map, "b", b);
     assert_eq!(next_files(&map), Some(b));
+}
+
+#[test]
+fn damaged_files_go_last_and_outlast_missing_ones() {
+    let (mut map, a, b) = logging_pair();
+    let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
+    map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+    let successor = return_with_log(&mut map, "a", a);
+    defer(&mut map, successor, a, Finding::Damaged);
+    defer(&mut map, successor, a, Finding::OnlyLog);
+    assert_eq!(next_files(&map), None, "the other node is awaited");
+    let by = return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(b));
+    let change = SnapshotChange::Forfeit { batch: all(&map), saved: b };
+    apply(&mut map, Command::Snapshot { by, change });
+    assert_eq!(next_files(&map), Some(a));
 }
