@@ -7,4 +7,4 @@ mod snapshot;
 pub(crate) mod transport;
 
 pub use discarded::save_discarded;
-pub use snapshot::{OnFailure, check_save, save};
+pub use snapshot::{OnFailure, check_save, save, saved_namespaces};

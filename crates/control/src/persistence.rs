@@ -7,6 +7,7 @@ pub mod backup;
 mod backup_dir;
 mod directory;
 mod loader;
+mod log_conversion;
 mod log_files;
 mod log_thread;
 mod recovery;
@@ -20,6 +21,7 @@ pub(crate) use backup_dir::{BackupDir, BackupFile, BackupPlan, Layers, UnusableF
 use directory::cluster_of;
 pub use directory::{SnapshotDir, prepare_directory};
 pub use loader::Loader;
+pub use log_conversion::{ConversionError, convert_log};
 pub(crate) use log_files::LogFiles;
 pub use log_thread::LogThread;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};

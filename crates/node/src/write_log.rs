@@ -7,8 +7,10 @@
 //! | [`mod@file`] | The container: checksummed blocks, of which the last may be torn |
 //! | [`outline`] | Verifies the files, and finds where a replay must end |
 //! | [`replay`] | Loads slots from them |
+//! | [`convert`] | Makes a file for a restore of them |
 //! | [`crate::log_progress`] | Reports to the cluster, and holds writes that no log would take |
 
+pub mod convert;
 pub mod file;
 pub mod fuzzing;
 pub mod outline;

@@ -189,7 +189,8 @@ fn backups_that_need_snapshot(
     })
 }
 
-pub(super) fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {
+/// Returns the names and settings of the namespaces, in the order in which a file has them.
+pub fn saved_namespaces(shared: &Shared) -> Vec<SavedNamespace> {
     let saved = |it| SavedNamespace {
         json: json!(settings_body(&it, &shared.node)).to_string().into(),
         id: it.id,

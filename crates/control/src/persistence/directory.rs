@@ -25,6 +25,7 @@ use ringhold_server::settings::Settings;
 const SNAPSHOT: &str = "snapshot";
 pub(super) const COMPLETE_LOG: &str = "writes";
 pub(super) const NEXT_LOG: &str = "writes-next";
+const UNUSED: &str = "unused";
 /// The end of the name with which an operator accepts that a log lacks writes.
 pub(super) const ACCEPTANCE: &str = "accept-loss";
 
@@ -119,20 +120,24 @@ impl SnapshotDir {
             if !name.starts_with(&prefix) || name.starts_with(&current) {
                 continue;
             }
-            if extension == COMPLETE_LOG && !is_superseded(&path)
-                || extension == NEXT_LOG && incomplete.contains(&path)
-            {
-                let aside = path.with_added_extension("unused");
-                fs::rename(&path, &aside)?;
-                warn!("a write log was not loaded in full, and is kept as {}", aside.display());
-            } else if extension == COMPLETE_LOG
-                || extension == NEXT_LOG
-                || name.ends_with(ACCEPTANCE)
-            {
+            if extension == COMPLETE_LOG && !is_superseded(&path) {
+                for file in with_continuations(&path) {
+                    fs::rename(&file, file.with_added_extension(UNUSED))?;
+                }
+                warn!(
+                    "a write log was not loaded in full, and is kept as {}: delete it, or load its \
+                     possibly outdated entries with `ringhold restore`",
+                    path.with_added_extension(UNUSED).display()
+                );
+            } else if extension == COMPLETE_LOG || name.ends_with(ACCEPTANCE) {
                 fs::remove_file(&path)?;
             }
         }
-        Ok(())
+        let is_earlier = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.starts_with(&prefix) && !name.starts_with(&current)
+        };
+        self.files(NEXT_LOG).into_iter().filter(is_earlier).try_for_each(fs::remove_file)
     }
 
     fn remove_obsolete_snapshots(
@@ -159,7 +164,7 @@ impl SnapshotDir {
             } else if !incomplete.contains(&path) && origin_of(&path).is_some_and(is_superseded) {
                 fs::remove_file(&path)?;
             } else {
-                let aside = path.with_extension("unused");
+                let aside = path.with_extension(UNUSED);
                 fs::rename(&path, &aside)?;
                 warn!(
                     "a snapshot was not loaded in full, and is kept as {}: delete it, or load its \
@@ -204,6 +209,21 @@ pub(super) fn prefix(map: &Map, member: Member) -> String {
     format!("{:032x}-{}-", map.cluster.0, member.node.0)
 }
 
+/// Returns the complete write log at `path`, followed by the files that continue it.
+pub(super) fn with_continuations(path: &Path) -> Vec<PathBuf> {
+    let parts = || {
+        let (stem, suffix) = path.file_name()?.to_str()?.split_once(&format!(".{COMPLETE_LOG}"))?;
+        let (member, number) = stem.rsplit_once('-')?;
+        Some((member, number.parse::<u32>().ok()?, suffix))
+    };
+    let mut paths = vec![path.to_owned()];
+    if let Some((member, first, suffix)) = parts() {
+        let path_of = |number| path.with_file_name(format!("{member}-{number}.{NEXT_LOG}{suffix}"));
+        paths.extend((first..=u32::MAX).skip(1).map(path_of).take_while(|next| next.exists()));
+    }
+    paths
+}
+
 /// Returns the id of the cluster that a snapshot or a write log is named after.
 pub(super) fn cluster_of(path: &Path) -> Option<String> {
     Some(path.file_name()?.to_str()?.split_once('-')?.0.to_owned())
@@ -211,4 +231,23 @@ pub(super) fn cluster_of(path: &Path) -> Option<String> {
 
 fn origin_of(path: &Path) -> Option<Origin> {
     FileReader::new(BufReader::new(File::open(path).ok()?)).ok()?.origin().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_testkit::Folder;
+
+    use super::*;
+
+    #[test]
+    fn log_is_continued_by_the_files_that_follow_without_a_gap() {
+        let folder = Folder::default();
+        for suffix in ["", ".unused"] {
+            let names = ["2.writes", "3.writes-next", "4.writes-next", "6.writes-next"];
+            let paths = names.map(|name| folder.join(format!("c-1-7-{name}{suffix}")));
+            paths.iter().for_each(|path| fs::write(path, "").unwrap());
+            assert_eq!(with_continuations(&paths[0]), paths[..3]);
+        }
+        assert_eq!(with_continuations(Path::new("copy")), [Path::new("copy")]);
+    }
 }

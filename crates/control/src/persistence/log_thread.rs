@@ -10,11 +10,15 @@ use ringhold_cluster::map::view::View;
 use ringhold_host::clock::boot_time;
 use ringhold_node::write_log::writer::{COMPACTION_LEN_MIN, LogWriter, WriterStep};
 use ringhold_server::shared::Shared;
+use ringhold_types::id::MapIdx;
 use tracing::{error, info};
 
-use super::SnapshotDir;
 use super::log_files::LogFiles;
 use super::space::Space;
+use super::{SavedNamespace, SnapshotDir};
+
+/// Returns the names and settings of a node's namespaces.
+type Describe = fn(&Shared) -> Vec<SavedNamespace>;
 
 /// A handle to the thread. Dropping it syncs the log and stops the thread.
 #[derive(Debug)]
@@ -38,12 +42,14 @@ impl LogThread {
     /// # Errors
     ///
     /// The thread cannot be started.
-    pub fn start(shared: &Arc<Shared>, dir: SnapshotDir) -> io::Result<Self> {
+    pub fn start(shared: &Arc<Shared>, dir: SnapshotDir, describe: Describe) -> io::Result<Self> {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let task = Task {
             shared: Arc::clone(shared),
             writer: LogWriter::new(COMPACTION_LEN_MIN),
             dir,
+            describe,
+            described_at: None,
             files: None,
             failure: None,
             is_stopping: Arc::clone(&is_stopping),
@@ -67,6 +73,9 @@ struct Task {
     shared: Arc<Shared>,
     writer: LogWriter,
     dir: SnapshotDir,
+    describe: Describe,
+    /// The map whose namespaces the writer has.
+    described_at: Option<MapIdx>,
     files: Option<LogFiles>,
     /// The kind of the last error, while writes fail.
     failure: Option<io::ErrorKind>,
@@ -84,6 +93,10 @@ impl Task {
         {
             if self.is_stopping.load(Ordering::Relaxed) {
                 last_point.get_or_insert_with(|| node.write_log.request_sync());
+            }
+            let idx = node.latest_view.get().map(|view| view.map.idx);
+            if std::mem::replace(&mut self.described_at, idx) != idx {
+                self.writer.set_namespaces((self.describe)(&shared));
             }
             let mut wait = None;
             match self.writer.poll(shards, node, node.clock.at(boot_time())) {

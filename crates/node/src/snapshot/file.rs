@@ -105,6 +105,8 @@ pub enum ReadError {
     /// The file is an RDB file.
     #[error("the file is an RDB file: load it with `ringhold import`")]
     Rdb,
+    #[error("the file is a write log: pass its path to `ringhold restore`")]
+    WriteLog,
     #[error(
         "the file has format version {0}, but this release reads up to {VERSION}: use a newer \
          release"
@@ -226,6 +228,9 @@ impl<R: Read> FileReader<R> {
         let (magic, version) = header.split_at(header.len().min(MAGIC.len()));
         if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
             return Err(ReadError::Rdb);
+        }
+        if magic.starts_with(b"RINGHLOG") {
+            return Err(ReadError::WriteLog);
         }
         if !MAGIC.starts_with(magic) {
             return Err(ReadError::Foreign);

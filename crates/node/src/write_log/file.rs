@@ -12,6 +12,8 @@ use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_types::id::{Generation, Member};
 use twox_hash::XxHash3_64;
 
+use crate::snapshot::file::SavedNamespace;
+
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHLOG\r\n\x1a\n";
 const VERSION: u32 = 1;
@@ -24,6 +26,7 @@ const ORIGIN: u8 = 1;
 const GENERATIONS: u8 = 2;
 const RECORDS: u8 = 3;
 const MARK: u8 = 4;
+const NAMESPACES: u8 = 5;
 
 /// The first block of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,7 @@ encoded_struct!(Mark { point, has_transactions, waived, clock_us, wall_ms });
 pub(super) enum Block<'a> {
     Origin(Origin),
     Generations(Generations),
+    Namespaces(Vec<SavedNamespace>),
     Records(&'a [u8]),
     Mark(Mark),
 }
@@ -120,6 +124,10 @@ impl Encoder {
 
     pub(super) fn generations(&mut self, generations: &Generations) {
         self.block(GENERATIONS, generations.to_bytes());
+    }
+
+    pub(super) fn namespaces(&mut self, namespaces: &[SavedNamespace]) {
+        self.block(NAMESPACES, namespaces.to_vec().to_bytes());
     }
 
     pub(super) fn records(&mut self, records: Vec<u8>) {
@@ -184,6 +192,7 @@ impl<R: Read> BlockReader<R> {
         Ok(Some(match kind {
             ORIGIN => Block::Origin(Origin::from_bytes(&self.buffer)?),
             GENERATIONS => Block::Generations(Generations::from_bytes(&self.buffer)?),
+            NAMESPACES => Block::Namespaces(Vec::from_bytes(&self.buffer)?),
             RECORDS => Block::Records(&self.buffer),
             MARK => Block::Mark(Mark::from_bytes(&self.buffer)?),
             tag => return Err(Malformed::Unknown { field: "block", tag }.into()),

@@ -1,18 +1,13 @@
 //! The property that the `write_log` fuzz target asserts. The tests run it on fixed inputs.
 
-use ringhold_cluster::map::Map;
-use ringhold_shard::locks::{NoPeers, Shards};
-use ringhold_shard::testing::map_of_release;
 use ringhold_store::budget::{EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
-use super::file::{Encoder, Generations, Mark, Origin};
+use super::convert::Conversion;
+use super::file::{Encoder, Mark, Origin};
 use super::outline::Outline;
-use super::replay::{Destination, OnLoss, Replay};
-use crate::snapshot::load::{LoadRequest, Purpose};
-use crate::state::NodeState;
 
 const NOW: Now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
 
@@ -24,16 +19,14 @@ const NOW: Now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 }
 /// Panics if the accepted records leave the store invalid.
 #[must_use]
 pub fn replay(bytes: &[u8]) -> u64 {
-    let map = map_of_release("fuzz", 6);
-    load(bytes, &map);
+    load(bytes);
     let mut encoder = Encoder::default();
     let member = Member::default();
-    encoder.begin(&Origin { cluster: map.cluster.0, member, number: 1, previous_len: 0 });
-    encoder.generations(&Generations::of(&map));
+    encoder.begin(&Origin { cluster: 1, member, number: 1, previous_len: 0 });
     encoder.records(bytes.to_vec());
     // The clocks differ, so that the deadlines are converted.
     encoder.mark(&Mark { clock_us: NOW.unix_micros / 2, wall_ms: NOW.unix().0, ..Mark::default() });
-    load(&encoder.parts.concat(), &map)
+    load(&encoder.parts.concat())
 }
 
 /// Returns the records of a valid file.
@@ -49,22 +42,16 @@ pub(crate) fn records_of(file: &[u8]) -> Vec<u8> {
     all
 }
 
-fn load(file: &[u8], map: &Map) -> u64 {
+fn load(file: &[u8]) -> u64 {
     let outline = Outline::read([file], 0);
     if outline.lens.is_empty() {
         return 0;
     }
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("the engine accepts the limit");
-    let node = &NodeState::new("fuzz", geometry, HashSeed::new(1), 1, NOW);
-    let shards: &Shards = &Shards::new(node.new_shards(), NoPeers);
-    let slots = map.slots_where(|_| true);
-    let request = LoadRequest { saved: Member::default(), slots, purpose: Purpose::Restore };
-    let destination = Destination { map, shards, node, now: NOW };
-    if let Ok(mut replay) = Replay::begin(vec![file], &outline, &request, OnLoss::Skip, destination)
-    {
-        while matches!(replay.step(shards, node, NOW), Ok(None)) {}
-    }
+    let conversion = Conversion::new(&outline, geometry, HashSeed::new(1), NOW);
+    drop(conversion.load(vec![file], &mut |_| ()));
+    let shards = &conversion.shards;
     shards.read_each().for_each(|shard| shard.check_invariants());
     shards.read_each().map(|shard| shard.store().stats().entries).sum()
 }

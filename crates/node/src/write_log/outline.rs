@@ -11,6 +11,7 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 
 use super::file::{Block, BlockReader, Generations, LogError, Mark, Origin};
+use crate::snapshot::file::SavedNamespace;
 
 /// The part of a log that a replay applies.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub struct Outline {
     /// That of the first file, unless it is unreadable.
     pub origin: Option<Origin>,
     pub(super) generations: Generations,
+    /// The last that the files list.
+    pub(super) namespaces: Vec<SavedNamespace>,
     /// The last mark.
     pub mark: Mark,
     /// The bytes to apply of each file.
@@ -38,6 +41,7 @@ struct End {
 struct Survey {
     origins: Vec<Origin>,
     generations: Vec<Generations>,
+    namespaces: Vec<SavedNamespace>,
     ends: Vec<End>,
     /// The length of each file that has been read to its end.
     lens: Vec<u64>,
@@ -59,7 +63,7 @@ impl Outline {
                 }
             }
         }
-        let Survey { origins, mut generations, ends, mut lens } = survey;
+        let Survey { origins, mut generations, namespaces, ends, mut lens } = survey;
         let limit = ends.last().map_or(0, |end| end.mark.waived).max(confirmed);
         let counts = |end: &&End| {
             !end.mark.has_transactions || end.mark.point <= limit || without(Rule::LogCut)
@@ -75,7 +79,7 @@ impl Outline {
         lens.push(last.offset);
         generations.truncate(last.generation_count);
         let generations = generations.pop().unwrap_or_default();
-        Self { origin, generations, mark: last.mark, lens, damage }
+        Self { origin, generations, namespaces, mark: last.mark, lens, damage }
     }
 
     /// Returns whether no slot has been reset since the log was written.
@@ -113,6 +117,7 @@ impl Survey {
             match block {
                 Block::Origin(_) => return Err(LogError::Foreign),
                 Block::Generations(generations) => self.generations.push(generations),
+                Block::Namespaces(namespaces) => self.namespaces = namespaces,
                 Block::Records(_) => {}
                 Block::Mark(mark) => {
                     let generation_count = self.generations.len();

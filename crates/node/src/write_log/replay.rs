@@ -104,20 +104,32 @@ impl<R: Read> Replay<R> {
         {
             return Err(ReplayError::OtherHistory);
         }
-        let files =
-            files.into_iter().zip(lens).map(|(file, len)| BlockReader::new(file.take(*len)));
-        let mut files = files.collect::<Result<VecDeque<_>, _>>()?;
-        files.iter_mut().for_each(BlockReader::forget_synced_len);
         let begin = |slot: &Slot| {
             let generation = map.slot(*slot).generation;
             let saved = SavedSlot { slot: *slot, generation, version: mark.clock_us };
             generations.slots.get(&generation).is_some_and(|slots| slots.contains(*slot))
                 && shards.write(shards.shard_of(*slot)).begin_load(saved, request.saved)
         };
+        let slots = request.slots.iter().filter(begin).collect();
+        Self::of_slots(files, outline, slots, on_loss, BatchContext { shards, node, now })
+    }
+
+    /// Starts to load `slots`, whose load has begun in their shards.
+    pub(super) fn of_slots(
+        files: Vec<R>,
+        Outline { mark, lens, .. }: &Outline,
+        slots: SlotSet,
+        on_loss: OnLoss,
+        BatchContext { node, now, .. }: BatchContext<'_>,
+    ) -> Result<Self, ReplayError> {
+        let files =
+            files.into_iter().zip(lens).map(|(file, len)| BlockReader::new(file.take(*len)));
+        let mut files = files.collect::<Result<VecDeque<_>, _>>()?;
+        files.iter_mut().for_each(BlockReader::forget_synced_len);
         let saved_ms = saved_clock_ms(mark.clock_us / 1000, mark.wall_ms, node, now);
         let shift_ms = now.unix().0.wrapping_sub(saved_ms).cast_signed();
         let loader = Loader {
-            slots: request.slots.iter().filter(begin).collect(),
+            slots,
             mark: *mark,
             shift_ms: if shift_ms.unsigned_abs() > TOLERANCE_MS { shift_ms } else { 0 },
             on_loss,
@@ -154,7 +166,9 @@ impl<R: Read> Replay<R> {
         let Some(file) = self.files.front_mut() else { return Ok(Some(self.loader.finish(ctx))) };
         match file.next_block()? {
             Some(Block::Records(records)) => self.loader.load(records, ctx)?,
-            Some(Block::Origin(_) | Block::Generations(_) | Block::Mark(_)) => {}
+            Some(
+                Block::Origin(_) | Block::Generations(_) | Block::Namespaces(_) | Block::Mark(_),
+            ) => {}
             None => {
                 self.done_len += file.position;
                 self.files.pop_front();

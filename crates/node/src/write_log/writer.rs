@@ -22,6 +22,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::file::{Encoder, Generations, Mark, Origin};
 use crate::log_progress::STALL_TIME;
+use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
 
 /// The interval between two syncs. The rest of the promised second is for the disk, and for the
@@ -109,6 +110,9 @@ pub struct LogWriter {
     /// Those that the log has, and the last map that they were compared with.
     generations: Option<Generations>,
     compared_at: MapIdx,
+    namespaces: Vec<SavedNamespace>,
+    /// Whether the newest file lacks these namespaces.
+    has_new_namespaces: bool,
     /// The memory of the logged entries at the last periodic sync, in bytes.
     logged_len: u64,
     /// The free bytes of the disk after the last job.
@@ -126,6 +130,12 @@ impl LogWriter {
     #[must_use]
     pub fn synced(&self) -> u64 {
         self.synced
+    }
+
+    /// Sets the names and settings that the log keeps for a [conversion](super::convert).
+    pub fn set_namespaces(&mut self, namespaces: Vec<SavedNamespace>) {
+        self.has_new_namespaces |= namespaces != self.namespaces;
+        self.namespaces = namespaces;
     }
 
     /// Does a bounded amount of work, for which it waits for the locks of the shards.
@@ -268,9 +278,8 @@ impl LogWriter {
             self.encode_start(view);
         }
         let generations = if is_used { self.new_generations(view) } else { None };
-        if !is_used
-            || offset > 0 && sections.is_empty() && generations.is_none() && waived == self.waived
-        {
+        let has_news = generations.is_some() || self.has_new_namespaces || waived != self.waived;
+        if !is_used || offset > 0 && sections.is_empty() && !has_news {
             self.synced = point;
             ctx.node.write_log.lock().is_lagging = false;
             return;
@@ -301,6 +310,7 @@ impl LogWriter {
         let File { number, previous_len, ref mut encoder, .. } = self.file;
         encoder.begin(&Origin { cluster: map.cluster.0, member: *me, number, previous_len });
         encoder.generations(self.generations.get_or_insert_with(|| Generations::of(map)));
+        self.has_new_namespaces = true;
     }
 
     /// Returns the generations of `view` if they differ from those in the log.
@@ -314,6 +324,9 @@ impl LogWriter {
     /// Encodes `sections` with a mark for each point, up to `last`.
     fn encode(&mut self, sections: Vec<Section>, generations: Option<Generations>, last: Mark) {
         let encoder = &mut self.file.encoder;
+        if mem::take(&mut self.has_new_namespaces) {
+            encoder.namespaces(&self.namespaces);
+        }
         let mut has_transactions = false;
         let mut sections = sections.into_iter().peekable();
         while let Some(Section { point, has_transactions: has_own, records }) = sections.next() {

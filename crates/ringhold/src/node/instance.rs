@@ -168,7 +168,7 @@ impl Instance {
                 if let Some(dir) = &node.snapshot_dir
                     && settings.write_log != WriteLog::Off
                 {
-                    let thread = LogThread::start(&shared, dir.clone());
+                    let thread = LogThread::start(&shared, dir.clone(), backups::saved_namespaces);
                     node.log_thread = Some(thread.map_err(StartError::System)?);
                 }
                 node.loader = Loader::start(&shared, node.snapshot_dir.clone())

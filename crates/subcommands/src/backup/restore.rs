@@ -1,7 +1,7 @@
 //! `ringhold restore`: loads a backup into a serving cluster.
 //!
 //! The file is read twice, so that a damaged one changes nothing. A stream is saved to a temporary
-//! file for that.
+//! file for that, and so are the entries of a write log.
 
 use std::fs::File;
 use std::io::{IsTerminal, Read};
@@ -9,8 +9,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use ringhold_control::persistence::FileReader;
 use ringhold_control::persistence::backup::{Contents, Restore, Restored, Transport};
+use ringhold_control::persistence::{FileReader, convert_log};
+use ringhold_node::snapshot::file::ReadError;
 use serde_json::json;
 
 use super::{Progress, STREAM, all_by_default, connect, only_namespace, report, summary};
@@ -25,7 +26,7 @@ const HEADER_LEN: u64 = 16;
 #[command(mut_arg("namespace", all_by_default))]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct RestoreArgs {
-    /// File from `ringhold backup` or a node's snapshot, or - for standard input
+    /// File from `ringhold backup` or a node's snapshot or write log, or - for standard input
     file: PathBuf,
     /// Also restore into namespaces that have entries, and replace the keys that are in the file
     #[arg(long)]
@@ -46,7 +47,7 @@ pub(crate) struct RestoreArgs {
     /// Only check that the file is intact, and describe it; needs no running node
     #[arg(long, conflicts_with_all = ["overwrite", "keep_existing", "lost_slots"])]
     check: bool,
-    /// Directory that holds a stream while it is checked [default: that of the system]
+    /// Directory that holds a stream or a write log's entries meanwhile [default: that of the system]
     #[arg(long, value_name = "DIRECTORY")]
     temp_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -54,6 +55,10 @@ pub(crate) struct RestoreArgs {
 }
 
 impl RestoreArgs {
+    fn temp_dir(&self) -> PathBuf {
+        self.temp_dir.clone().unwrap_or_else(std::env::temp_dir)
+    }
+
     fn keeps_existing(&self) -> bool {
         self.keep_existing || self.lost_slots && !self.overwrite
     }
@@ -97,7 +102,13 @@ fn verify(args: &RestoreArgs) -> anyhow::Result<(File, Contents)> {
         spool(&mut std::io::stdin().lock(), args)?
     } else {
         let mut file = File::open(&args.file)?;
-        if file.metadata()?.is_file() { file } else { spool(&mut file, args)? }
+        if !file.metadata()?.is_file() {
+            spool(&mut file, args)?
+        } else if let Err(ReadError::WriteLog) = FileReader::new(&file) {
+            convert(file.metadata()?.len(), args)?
+        } else {
+            file
+        }
     };
     let mut progress = Progress::start("checking", file.metadata()?.len())?;
     let mut contents = Contents::of(&file, &mut |done| progress.set(done))?;
@@ -128,11 +139,21 @@ fn spool(input: &mut dyn Read, args: &RestoreArgs) -> anyhow::Result<File> {
     let mut header = Vec::new();
     input.take(HEADER_LEN).read_to_end(&mut header)?;
     FileReader::new(&header[..])?;
-    let dir = args.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
+    let dir = args.temp_dir();
     let copy = |mut file| std::io::copy(&mut header.chain(input), &mut file).map(|_| file);
     tempfile::tempfile_in(&dir)
         .and_then(copy)
         .with_context(|| format!("cannot copy it to {} (see --temp-dir)", dir.display()))
+}
+
+/// Saves the entries of a write log of `len` bytes to a file without a name.
+fn convert(len: u64, args: &RestoreArgs) -> anyhow::Result<File> {
+    let dir = args.temp_dir();
+    let file = tempfile::tempfile_in(&dir)
+        .with_context(|| format!("cannot write to {} (see --temp-dir)", dir.display()))?;
+    let mut progress = Progress::start("replaying", len)?;
+    convert_log(&args.file, &file, &mut |done| progress.set(done.min(len)))?;
+    Ok(file)
 }
 
 /// Leaves out what the cluster still has. Returns the number of lost slots if only those remain.

@@ -142,6 +142,49 @@ fn damaged_snapshot_is_set_aside_if_other_nodes_have_saved_its_slots() {
     eventually("the file is set aside", || file_in(&folder.arg("b"), "unused"));
 }
 
+#[test]
+fn damaged_snapshot_waits_for_an_operator_if_the_other_replica_turns_out_to_have_none() {
+    let folder = Folder::default();
+    let mut nodes = Cluster::of_three().bootstrapped(&["--snapshot-dir", &folder.arg("@")]);
+    fill(&nodes[0]);
+    assert_eq!(ringhold(&nodes[0], &["cluster", "stop"]).0, Some(0));
+    assert_eq!(nodes.each_mut().map(|node| node.await_exit().0), [Some(0); 3]);
+    let (path, bytes) = damage_snapshot(&folder.arg("a"));
+    fs::remove_file(file_in(&folder.arg("c"), ".snapshot").unwrap()).unwrap();
+    nodes[..2].iter_mut().for_each(Server::respawn);
+    nodes[0].await_line("cannot load the snapshot");
+    nodes[2].respawn();
+    nodes[0].await_line("no other node has its slots");
+    fs::write(path, bytes).unwrap();
+    nodes[0].kill();
+    nodes[0].respawn();
+    await_settled(&mut nodes);
+    check_filled(&nodes[1]);
+}
+
+#[test]
+fn write_log_of_a_lost_cluster_is_restored_like_a_backup() {
+    let folder = Folder::default();
+    let dir = folder.arg("lost");
+    let mut lost = Server::start("a", &["--snapshot-dir", &dir, "--write-log=all"]);
+    fill(&lost);
+    let log = eventually("the log has every entry", || {
+        let log = file_in(&dir, ".writes")?.to_str()?.to_owned();
+        ringhold(&lost, &["restore", "--check", &log]).1.contains("has 27 entries").then_some(log)
+    });
+    lost.kill();
+    let node = Server::start("b", &[]);
+    node.await_ready();
+
+    let bytes = fs::read(&log).unwrap();
+    fs::write(&log, &bytes[..100]).unwrap();
+    let (code, text) = ringhold(&node, &["restore", &log]);
+    assert!(code == Some(1) && text.contains("damaged or truncated"), "{text}");
+    fs::write(&log, bytes).unwrap();
+    assert_eq!(ringhold(&node, &["restore", &log]).0, Some(0));
+    check_filled(&node);
+}
+
 /// Starts a node whose snapshot directory is then moved away. Returns the action that undoes that.
 fn without_directory(folder: &Folder, name: &str, more: &[&str]) -> (Server, impl Fn() + use<>) {
     let dir = folder.arg(name);
