@@ -77,7 +77,8 @@ pub struct ConnectionState {
     pub is_no_touch: bool,
     /// Whether the control plane collects each reply in one buffer.
     pub(crate) is_buffered: bool,
-    /// Whether `CLIENT IMPORT-SOURCE` is on, so that `INFO writers` leaves the connection out.
+    /// Whether `CLIENT IMPORT-SOURCE` is on. `INFO writers` then leaves the connection out, and
+    /// its pipelines are in order only within each slot.
     pub(crate) is_import_source: bool,
     /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
     /// nodes are redirected.
@@ -95,6 +96,8 @@ pub struct ConnectionState {
     pub(crate) is_monitored: bool,
     /// The only slot of the last request to a namespace with full isolation.
     pub(crate) isolated_slot: Option<Slot>,
+    /// No run of its pipeline begins before this many requests have been executed.
+    pub(crate) single_until: u64,
     /// The numbers of bytes received and of requests executed.
     pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
@@ -216,6 +219,7 @@ impl ConnectionState {
             rdb_request: None,
             is_monitored: false,
             isolated_slot: None,
+            single_until: 0,
             totals: [0; 2],
             transaction: None,
             watched: BTreeMap::new(),

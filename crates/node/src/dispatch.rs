@@ -33,6 +33,7 @@ mod order;
 mod pass;
 mod peer_backpressure;
 mod peer_batch;
+mod pipeline;
 mod propose;
 mod route;
 mod settlement;

@@ -23,6 +23,7 @@ mod databases;
 pub mod dispatch;
 pub mod early_refresh;
 mod encoding;
+pub mod eras;
 pub mod fence_queue;
 mod forward;
 pub mod functions;

@@ -134,7 +134,9 @@ impl Mover {
                 &namespace.to_bytes(),
                 &samples.to_bytes(),
             ]);
-            round::Round::new(&round::Requests::Reads(vec![(home, request)]), ctx).1.poll(ctx);
+            round::Round::new(&round::Requests::Reads(vec![(vec![home], request)]), ctx)
+                .1
+                .poll(ctx);
         }
     }
 

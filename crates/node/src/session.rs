@@ -4,6 +4,7 @@ mod budget;
 pub(crate) mod continuation;
 mod pending;
 mod pushes;
+pub(crate) mod run;
 pub(crate) mod wait;
 
 pub use crate::forward::faults::Abort;
@@ -220,10 +221,13 @@ impl Session {
             && node.clients.pause_at(now) != Pause::Off
     }
 
-    /// Returns whether the next command has taken effect, or may have, on other members.
+    /// Returns how many of the next commands have taken effect, or may have, on other members.
     #[must_use]
-    pub fn has_begun_next_command(&self) -> bool {
-        matches!(self.continuation.work(), Some(Work::Transaction(..)))
+    pub fn begun_command_count(&self) -> usize {
+        match self.continuation.work() {
+            Some(Work::Run(run)) => run.left_count(),
+            work => matches!(work, Some(Work::Transaction(..))).into(),
+        }
     }
 
     /// Discards the commands that have not been executed and marks the connection for closing.

@@ -30,6 +30,7 @@ use crate::colocation::samples::Samples;
 use crate::compression::Trainers;
 use crate::cuts::Cuts;
 use crate::early_refresh::DueReads;
+use crate::eras::Eras;
 use crate::fence_queue::FenceQueue;
 use crate::functions::Functions;
 use crate::layout::Layouts;
@@ -92,6 +93,7 @@ pub struct NodeState {
     pub broker: Arc<Broker>,
     /// The requests that each worker of the cluster has reported as settled.
     pub settlements: Arc<Settlements>,
+    pub eras: Eras,
     /// The RESP clients.
     pub clients: Clients,
     /// Limit on the memory that connections use for buffering.
@@ -382,6 +384,7 @@ impl NodeState {
             scripts: Scripts::default(),
             functions: Functions::default(),
             settlements: Arc::default(),
+            eras: Eras::default(),
             broker: Arc::default(),
             clients: Clients::default(),
             buffer_budget: BufferBudget::default(),
@@ -409,6 +412,7 @@ impl NodeState {
             let mut shard = ShardState::new(idx, &self.geometry, self.hash_seed, &self.budget);
             shard.set_broker(&self.broker);
             shard.share_log_state(&self.write_log.state);
+            shard.follow_era(&self.eras.own);
             shard.follow_settlements(Arc::clone(&self.settlements));
             shard
         })

@@ -15,6 +15,6 @@ mod shard;
 
 pub use shard::{
     Key, Removed, SavedSlot, ShardState, access, client_records, collections, content_types,
-    effect, fill_leases, intents, invalidation, locks, member, moves, observer, prefetch, receipts,
-    records, slot_walk, staging, testing, transaction, watch, write_log,
+    effect, eras, fill_leases, intents, invalidation, locks, member, moves, observer, prefetch,
+    receipts, records, slot_walk, staging, testing, transaction, watch, write_log,
 };

@@ -15,6 +15,7 @@ pub mod collections;
 pub mod content_types;
 mod delegation;
 pub mod effect;
+pub mod eras;
 pub mod fill_leases;
 pub mod intents;
 pub mod invalidation;
@@ -134,6 +135,7 @@ struct ShardLog {
     loading: BTreeMap<Slot, snapshots::Loading>,
     mode: OrderingMode,
     write_log: write_log::LogBuffer,
+    eras: eras::ChangeEras,
 }
 
 /// Determines where the version of a change comes from.
@@ -175,7 +177,7 @@ impl Log for ShardLog {
             OrderingMode::Replicated(replication) => replication.clock_of(slot, self.now),
             OrderingMode::Applying(version) => {
                 let version = *version;
-                self.write_log.append(namespace, slot, &change, version);
+                self.note_stored(namespace, slot, &change, version);
                 // A change from another primary also invalidates local watches. Fill leases are
                 // ended by the replicated operation itself.
                 if !self.watches.is_empty() {
@@ -192,11 +194,11 @@ impl Log for ShardLog {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;
-        self.write_log.append(namespace, slot, &change, version);
         // A transaction detects every change, and its time, by the slot's last version.
         if let Change::Touch { .. } = change {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
+        self.note_stored(namespace, slot, &change, version);
         if let OrderingMode::Replicated(replication) = &mut self.mode {
             let stamp = Stamp { clock_us: micros, version: version.0 };
             replication.append(namespace, slot, &change, stamp, self.seed);
@@ -255,6 +257,19 @@ impl Log for ShardLog {
 }
 
 impl ShardLog {
+    /// Follows a change of the store. Every one passes here, whatever the member's role is.
+    #[inline]
+    fn note_stored(
+        &mut self,
+        namespace: NamespaceId,
+        slot: Slot,
+        change: &Change<'_>,
+        version: Version,
+    ) {
+        self.note_era(slot);
+        self.write_log.append(namespace, slot, change, version);
+    }
+
     /// Records the time of the current call.
     #[inline]
     fn begin(&mut self, now: Now) {
@@ -335,6 +350,7 @@ impl ShardState {
                 loading: BTreeMap::new(),
                 mode: OrderingMode::Standalone,
                 write_log: write_log::LogBuffer::new(),
+                eras: eras::ChangeEras::new(slots),
             },
         }
     }

@@ -244,6 +244,8 @@ rules! {
     ReadOnlyWaits,
     /// A read-only transaction checks that its slots are unchanged.
     ValidateReads,
+    /// A read across slots skips its second round only if no slot has changed since it began.
+    UnchangedReads,
     /// A settled request is refused.
     RefuseSettled,
     /// A request that names another epoch of its slot is refused.

@@ -100,7 +100,7 @@ impl Copying {
     fn export(&self) -> Requests {
         let Need { source: Place { slot, namespace, ref key }, outline, .. } = self.need;
         let export = Export { namespace, key: Arc::clone(key), outline, from: self.count };
-        Requests::Reads(vec![(slot, Header::Export.request(slot, &export.to_bytes()))])
+        Requests::Reads(vec![(vec![slot], Header::Export.request(slot, &export.to_bytes()))])
     }
 
     /// Takes the reply to the last request. Returns the next one, or else the result.

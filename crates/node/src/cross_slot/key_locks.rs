@@ -17,7 +17,7 @@ use ringhold_wire::resp::table::{Command, CommandId};
 
 use super::CommitMessage;
 use super::message::{Header, SlotCall};
-use super::program::{add_locks, cached_script, may_compute_keys};
+use super::program::{self, add_locks, cached_script, may_compute_keys};
 use super::survey::{Query, Step};
 use crate::commands::Call;
 use crate::connection::ConnectionState;
@@ -55,7 +55,7 @@ pub(crate) fn must_wait(
         {
             return None;
         }
-        Some(message) => LockRequest::of_message(message.header()?)?,
+        Some(message) => LockRequest::of_message(message, request.node.hash_seed)?,
         None if request
             .command
             .is_some_and(|(id, args)| id == CommandId::Cluster && args.is(1, "home")) =>
@@ -214,16 +214,21 @@ impl LockRequest {
         Self { locks, rank: None, may_wait: true }
     }
 
-    fn of_message(header: Header) -> Option<Self> {
-        match header {
+    fn of_message(message: CommitMessage<'_>, seed: HashSeed) -> Option<Self> {
+        match message.header()? {
             Header::Prepare { id, since_us, locks, is_alone, .. } => {
                 Some(Self { locks, rank: Some((since_us, id)), may_wait: is_alone })
             }
-            Header::Read { locks, .. } if !without(Rule::ReadOnlyWaits) => Some(Self::plain(locks)),
+            Header::Read { locks, .. } => Some(Self::plain(locks)),
+            Header::ReadSlots { .. } if !without(Rule::ReadOnlyWaits) => {
+                let calls = Vec::<Vec<SlotCall>>::from_bytes(message.body()).ok()?;
+                Some(Self::plain(program::locks_of(calls.iter().flatten(), seed)))
+            }
             // It probably needs no other slot, and must not get the limits of those that do.
             Header::Begin { is_confined: true, .. } => Some(Self::plain(Locks::exclusive())),
             Header::Begin { .. }
-            | Header::Read { .. }
+            | Header::Run
+            | Header::ReadSlots { .. }
             | Header::Export
             | Header::Stage { .. }
             | Header::Query { .. }

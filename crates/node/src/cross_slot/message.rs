@@ -1,6 +1,6 @@
 //! The requests of the protocol: `CLUSTER TRANSACTION slot header body`.
 //!
-//! Each but [`Header::Read`] is an exactly-once write to one slot. Every reply also proves that the
+//! Each but the reads is an exactly-once write to one slot. Every reply also proves that the
 //! slot's log has committed up to it.
 
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use ringhold_wire::resp::reply::Item;
 use super::copies::Part;
 use super::pops::Reports;
 use crate::encoding::{encode_args, head};
+use crate::eras::Moment;
 
 /// The reply to a [`Header::Prepare`] that must give way to an older attempt.
 pub(crate) const YIELD: &[u8] = b"+YIELD\r\n";
@@ -52,13 +53,18 @@ pub(crate) enum Header {
     /// Executes the writes among the first `count` calls, and drops the intent. The body, if any,
     /// maps the numbers of the calls that may push to their positions among those of all slots.
     Resolve { id: AttemptId, count: u64 },
-    /// Runs the reads in the body, if any, once they could have `locks`. The reply is a
-    /// [`Reading`].
+    /// What a node below feature version 6 sends instead of [`Self::ReadSlots`]. Runs the reads in
+    /// the body, if any, once they could have `locks`. The reply is a [`Reading`].
     Read { locks: Locks, wants_timing: Extension<bool> },
     /// Reads the part of a collection that the body names, for a [copy](super::copies).
     Export,
     /// Adds the elements in the body to a copy.
     Stage { part: Part },
+    /// Runs a list of reads for each of its slots, and checks whether any slot has changed `since`.
+    /// An empty body only checks. The reply is [`Readings`].
+    ReadSlots { since: Moment },
+    /// Like [`Self::Begin`], for consecutive commands of a pipeline.
+    Run,
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined, is_portable },
@@ -68,16 +74,22 @@ encoded_enum!(Header, "transaction header" {
     5 => Read { locks, wants_timing },
     6 => Export,
     7 => Stage { part },
+    8 => ReadSlots { since },
+    9 => Run,
 });
 
 impl Header {
     pub(crate) fn request(&self, slot: Slot, body: &[u8]) -> Vec<u8> {
-        let name = if let Self::Read { .. } | Self::Export = self {
-            "TRANSACTION-READ"
-        } else {
-            "TRANSACTION"
-        };
-        encode_args(&[b"CLUSTER", name.as_bytes(), &slot.to_bytes(), &self.to_bytes(), body])
+        self.request_to(&[slot], body)
+    }
+
+    /// Only [`Self::ReadSlots`] may have several slots.
+    pub(crate) fn request_to(&self, slots: &[Slot], body: &[u8]) -> Vec<u8> {
+        let is_read = matches!(self, Self::Read { .. } | Self::ReadSlots { .. } | Self::Export);
+        let name = if is_read { "TRANSACTION-READ" } else { "TRANSACTION" };
+        let mut address = Vec::new();
+        slots.iter().for_each(|slot| slot.encode(&mut address));
+        encode_args(&[b"CLUSTER", name.as_bytes(), &address, &self.to_bytes(), body])
     }
 
     pub(crate) fn of(args: Args<'_>) -> Option<Self> {
@@ -158,3 +170,22 @@ pub(crate) struct Reading {
 }
 
 encoded_struct!(Reading { draft, epoch, version, timing });
+
+/// The replies of the calls to several slots, which all held at one moment.
+#[derive(Debug)]
+pub(crate) struct Readings {
+    /// Those of the leading slots. The others are left out once the replies are long.
+    pub(crate) slots: Vec<SlotReading>,
+    /// Whether they have held since the moment that the request names.
+    pub(crate) is_unchanged: bool,
+    /// The moment of this read.
+    pub(crate) moment: Moment,
+}
+encoded_struct!(Readings { slots, is_unchanged, moment });
+
+#[derive(Debug)]
+pub(crate) struct SlotReading {
+    pub(crate) draft: Draft,
+    pub(crate) timing: Timing,
+}
+encoded_struct!(SlotReading { draft, timing });

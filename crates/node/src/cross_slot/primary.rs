@@ -1,6 +1,7 @@
 //! `CLUSTER TRANSACTION`, and the execution of a [program](crate::cross_slot).
 
 mod participant;
+mod reads;
 pub(crate) mod survey;
 
 use ringhold_cluster::codec::Encode;
@@ -36,9 +37,17 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
     if let Some(step) = Step::of(CommandId::Cluster, call.args) {
         return survey::run(step, call).map(|()| None);
     }
-    let slot = addressed_slot(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     let header = Header::of(call.args).filter(|_| call.access.is_replicated());
+    if let Some(Header::ReadSlots { since }) = header {
+        return reads::run(since, call).map(|()| None);
+    }
+    let slot = addressed_slot(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     match header.ok_or(Failure::SYNTAX)? {
+        Header::ReadSlots { .. } => unreachable!("it may have several slots"),
+        Header::Run => {
+            let program = Program::decode(slot, true, call.args.get(4))?;
+            return Ok(Some(Program { is_run: true, ..program }));
+        }
         Header::Begin { is_multi, is_confined, is_portable } => {
             let program = Program {
                 is_portable: is_portable.0.is_some(),
@@ -71,7 +80,7 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
             participant::prepare(slot, (since_us, id), locks, time_us.0, call)?;
         }
         Header::Read { wants_timing, .. } => {
-            let mut reading = participant::read(slot, call)?;
+            let mut reading = reads::of_one_slot(slot, call)?;
             reading.timing.0.take_if(|_| wants_timing.0 != Some(true));
             call.reply().bulk(&reading.to_bytes());
         }
@@ -128,6 +137,10 @@ fn try_in_anchor(program: Program, call: &mut Call<'_, '_>) -> Result<Option<Pro
 pub(crate) fn run_program(program: &Program, call: &mut Call<'_, '_>) -> CommandResult {
     let before = (call.state.namespace, call.state.protocol);
     let result = call.transact(LockScope::Slot(program.anchor), |call| {
+        if let Some(transaction) = call.access.transaction.as_mut().filter(|_| program.is_run) {
+            // A deletion must not let the later commands of its pipeline exceed the memory limit.
+            transaction.may_use_headroom = Some(false);
+        }
         let (start, mut is_changed) = (call.out.bytes.len(), false);
         for (id, args) in program.guards.iter() {
             call.with_args(args).run_in_transaction(id)?;

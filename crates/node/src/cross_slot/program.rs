@@ -14,7 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
-use super::message::Header;
+use super::message::{Header, SlotCall};
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
 use crate::connection::transaction::Queue;
@@ -29,6 +29,8 @@ pub(crate) struct Program {
     pub(crate) anchor: Slot,
     /// Whether the reply is that of `EXEC`. Otherwise there is one command.
     pub(crate) is_multi: bool,
+    /// Whether the commands are those of a pipeline, which run one by one if the program fails.
+    pub(crate) is_run: bool,
     /// A `CLUSTER KEY-GUARD` for each watched key.
     pub(crate) guards: Queue,
     pub(crate) commands: Queue,
@@ -53,6 +55,7 @@ impl Program {
         Ok(Self {
             anchor,
             is_multi,
+            is_run: false,
             guards,
             commands,
             client_id: None,
@@ -196,6 +199,15 @@ pub(crate) fn request(
     }
     queue.iter().for_each(|(_, args)| append_command(args, &mut body));
     header.request(anchor, &body)
+}
+
+/// Returns the locks of `calls`, each of which names its keys.
+pub(super) fn locks_of<'a>(calls: impl Iterator<Item = &'a SlotCall>, seed: HashSeed) -> Locks {
+    let mut locks = Locks::default();
+    for call in calls.flat_map(|made| Parsed::of(&made.command)) {
+        add_locks(call.id, call.args(), seed, &mut locks);
+    }
+    locks
 }
 
 /// Adds the locks of a command that uses entries. A message locks its channel, so that the messages

@@ -23,7 +23,7 @@ use crate::forward::merge::Merge;
 use crate::forward::scatter::redirect::Redirect;
 use crate::forward::scatter::{Part, Scatter};
 use crate::forward::split::Route;
-use crate::input::footprint::{Kind, Scope, addressed_slot, is_transaction_step};
+use crate::input::footprint::{Kind, Scope, is_transaction_step};
 use crate::input::request::Request;
 use crate::snapshot::cut::is_cut;
 
@@ -117,6 +117,15 @@ pub(crate) fn submit(
     parts
 }
 
+/// Returns the part that submits the encoded `commands` of a pipeline as one program. Its reply is
+/// that of `EXEC`.
+pub(crate) fn submit_run(commands: &[u8], state: &ConnectionState, view: &View) -> Scatter {
+    let anchor = program::anchor_of(&Scope::AllSlots, view);
+    let request = Header::Run.request(anchor, commands);
+    let frame = ClientContext::of(state).frame_for(state, &request, false);
+    Scatter::new(vec![Part::new(frame, Route::Slot(anchor), Kind::Write)], Merge::One)
+}
+
 /// Returns the slot that has the record of the id that its client has given `request`.
 pub(crate) fn anchor_with_id(request: &Request<'_>, state: &ConnectionState) -> Slot {
     match &request.footprint(state).scope {
@@ -173,13 +182,17 @@ impl<'a> CommitMessage<'a> {
         (is_transaction_step(id, args) || args.is(1, "survey")).then_some(Self(args))
     }
 
-    /// Returns the header of a message for one slot.
+    /// Returns the header, unless the message is for all slots of a member.
     pub(super) fn header(self) -> Option<Header> {
-        addressed_slot(CommandId::Cluster, self.0).and_then(|_| Header::of(self.0))
+        is_transaction_step(CommandId::Cluster, self.0).then(|| Header::of(self.0))?
+    }
+
+    pub(super) fn body(self) -> &'a [u8] {
+        self.0.get(4)
     }
 
     pub(crate) fn is_submission(self) -> bool {
-        matches!(self.header(), Some(Header::Begin { .. }))
+        matches!(self.header(), Some(Header::Begin { .. } | Header::Run))
     }
 
     pub(crate) fn is_prepare(self) -> bool {

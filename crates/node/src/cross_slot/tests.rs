@@ -99,6 +99,7 @@ impl Fixture {
         };
         fixture.world.node.hash_seed = HashSeed::new(SEED);
         fixture.shards.write(0).follow_settlements(Arc::clone(&fixture.world.node.settlements));
+        fixture.shards.write(0).follow_era(&fixture.world.node.eras.own);
         fixture.publish();
         fixture.acknowledge();
         fixture

@@ -30,8 +30,18 @@ pub(super) fn at_most(wanted_us: u64, slot: Slot, call: &Call<'_, '_>) -> FixedT
 ///
 /// Another client or a new replica may have seen an expiry, so one that is due counts as a change.
 pub(super) fn earliest_us(slot: Slot, calls: &[SlotCall], call: &mut Call<'_, '_>) -> u64 {
-    let now = call.now;
     let now_us = at_most(u64::MAX, slot, call).clock_us;
+    if is_expiry_due(slot, calls, call) {
+        return now_us;
+    }
+    // A version is the time of its change.
+    let changed_us = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
+    changed_us.max(now_us.saturating_sub(SKEW_MAX_US))
+}
+
+/// Returns whether `calls` name an entry of `slot` that has expired, or has a field that has.
+pub(super) fn is_expiry_due(slot: Slot, calls: &[SlotCall], call: &Call<'_, '_>) -> bool {
+    let now = call.now;
     let mut is_due = false;
     for made in calls {
         let Ok(parsed) = Parsed::of(&made.command) else { continue };
@@ -47,9 +57,7 @@ pub(super) fn earliest_us(slot: Slot, calls: &[SlotCall], call: &mut Call<'_, '_
                 });
         }
     }
-    // A version is the time of its change.
-    let changed_us = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
-    if is_due { now_us } else { changed_us.max(now_us.saturating_sub(SKEW_MAX_US)) }
+    is_due
 }
 
 /// Returns until when a call would find, or leave, the entries that its keys have now.

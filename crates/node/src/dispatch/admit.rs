@@ -18,17 +18,16 @@ use ringhold_wire::memcache::{Format, Operation};
 use ringhold_wire::resp::table::{CommandId, Flags, Traits};
 
 use super::env::Env;
-use super::monitor;
 use super::order::ArrivalOrder;
 use super::stop::{Flow, Stop};
+use super::{monitor, pipeline};
 use crate::commands::Limits;
 use crate::commands::server::proposal;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
-use crate::cross_slot;
 use crate::forward::replies::{Pending, Replies};
 use crate::input::decoded::{Body, HttpRequest};
-use crate::input::footprint::{self, Scope};
+use crate::input::footprint;
 use crate::input::request::Request;
 use crate::memcache::access;
 use crate::session::continuation::{Continuation, Work};
@@ -51,7 +50,7 @@ pub(super) fn admit(
     if let Some(work) = continuation.work() {
         Wait::PeerReplies.when(continuation.awaits_reply())?;
         // A request that has begun elsewhere is completed, even if its user is gone.
-        if let Work::Transaction(..) = work {
+        if let Work::Transaction(..) | Work::Run(_) = work {
             return Ok(());
         }
     } else {
@@ -164,8 +163,8 @@ fn check_order(
         let is_next = request.command.is_some_and(|(id, _)| subscribes(id as u16));
         Wait::EarlierReplies.when(pending.is_any && !is_next)?;
     }
-    if request.node.layouts().is_any_isolated() && !state.is_peer() {
-        check_isolation(request, state, pending)?;
+    if request.node.layouts().is_any_isolated() && !state.is_peer() && !state.is_import_source {
+        pipeline::check_order(request, state, pending)?;
     }
     if !order.is_empty() && ArrivalOrder::applies_to(request, state) {
         let first = order.first(request.footprint(state).scope.slots());
@@ -176,29 +175,6 @@ fn check_order(
 
 fn subscribes(command: u16) -> bool {
     [CommandId::Subscribe as u16, CommandId::PSubscribe as u16].contains(&command)
-}
-
-/// With full isolation, requests are in flight together only if one slot keeps them in order.
-#[inline(never)]
-fn check_isolation(
-    request: &Request<'_>,
-    state: &mut ConnectionState,
-    pending: Pending<'_>,
-) -> Flow {
-    let is_isolated = |id| request.node.layouts().is_isolated(id);
-    if !request.namespace(state).is_some_and(is_isolated)
-        && !request.runs_any(state, |id, args, it| it.namespaces(id, args).any(is_isolated))
-    {
-        return Ok(());
-    }
-    let slot = match request.footprint(state).scope {
-        Scope::Session if !request.runs_any(state, |id, _, _| id.runs_script()) => return Ok(()),
-        Scope::Slot(slot) if !cross_slot::is_needed(request, state) => Some(slot),
-        Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots => None,
-    };
-    Wait::EarlierReplies.when(pending.is_any && (slot.is_none() || slot != state.isolated_slot))?;
-    state.isolated_slot = slot;
-    Ok(())
 }
 
 #[cold]

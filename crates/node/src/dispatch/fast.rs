@@ -86,16 +86,6 @@ pub(super) fn is_eligible(
         && state.incoming.is_none()
         && (order.is_empty() || !state.is_peer())
         && env.node.clients.pause_at(env.now) == Pause::Off
-        && (env.view.is_none() || !may_be_isolated(state, env))
-}
-
-/// Returns whether admission may have to keep the connection's requests in order.
-#[inline]
-fn may_be_isolated(state: &ConnectionState, env: &Env<'_>) -> bool {
-    let layouts = env.node.layouts();
-    layouts.is_any_isolated()
-        && !state.is_peer()
-        && (state.is_http() || layouts.is_isolated(state.namespace))
 }
 
 impl Run<'_, '_> {

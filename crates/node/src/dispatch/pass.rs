@@ -12,8 +12,8 @@ use super::env::Env;
 use super::fast::{self, Run};
 use super::finish::suspend;
 use super::meters::{self, Meters};
-use super::monitor;
 use super::stages::{self, Parts};
+use super::{monitor, pipeline};
 use crate::commands;
 use crate::connection::{ConnectionState, Disposition};
 use crate::forward::replies::ReplyBuffer;
@@ -119,10 +119,11 @@ impl<'a> Pass<'a> {
             if self.has_fast_paths
                 && fast::is_eligible(first, &session.state, &self.parts.order, &env)
                 && !self.buffer.counts.timings.is_tracing
+                && let count_max @ 1.. = self.plain_count_max(first, connection, session)
             {
                 let run = Run {
                     first,
-                    count: unsampled_count.max(1).min(self.block.end() - idx),
+                    count: unsampled_count.clamp(1, count_max).min(self.block.end() - idx),
                     out_len_max,
                     state: &mut session.state,
                     replies: self.buffer.of(connection, &mut session.reply_queue),
@@ -147,6 +148,26 @@ impl<'a> Pass<'a> {
             }
         }
         read.decoded
+    }
+
+    /// Returns how many requests from `first` on a fast loop may serve.
+    #[inline(always)]
+    fn plain_count_max(
+        &mut self,
+        first: Decoded<'_>,
+        connection: usize,
+        session: &mut Session,
+    ) -> usize {
+        if self.env.view.is_none() {
+            usize::MAX
+        } else if session.continuation.run().is_some() || session.continuation.awaits_reply() {
+            0
+        } else if pipeline::may_be_ordered(&session.state, self.env.node) {
+            let replies = self.buffer.of(connection, &mut session.reply_queue);
+            pipeline::plain_count(first, &mut session.state, replies.pending())
+        } else {
+            usize::MAX
+        }
     }
 
     /// Counts the requests of a fast loop, or `first` if there are none. Returns their number.

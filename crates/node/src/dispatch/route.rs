@@ -15,7 +15,7 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
 use super::stop::{Flow, Stop};
-use super::{key_list, nearest};
+use super::{key_list, nearest, pipeline};
 use crate::commands::layout::cross_slot as cross_slot_error;
 use crate::commands::server::proposal;
 use crate::connection::ConnectionState;
@@ -50,6 +50,8 @@ pub(super) enum Destination {
     Block,
     /// It lists or counts the keys of all members for a memcached client.
     KeyList,
+    /// It runs in one program with the next requests of its pipeline.
+    Run,
     Here(Place),
     Elsewhere(Way),
 }
@@ -104,7 +106,7 @@ pub(super) fn route(
         return Ok(destination);
     }
     let is_placed = match tried {
-        None | Some(Destination::MetadataLog | Destination::Block) => false,
+        None | Some(Destination::MetadataLog | Destination::Block | Destination::Run) => false,
         Some(Destination::KeyList | Destination::Here(_)) => true,
         Some(Destination::Elsewhere(way)) => way != Way::Broadcast,
     };
@@ -144,6 +146,7 @@ fn preparation(
         Some(Work::Attempt) => Destination::Block,
         Some(Work::Broadcast) => Destination::Elsewhere(Way::Broadcast),
         Some(Work::Transaction(..)) => Destination::Here(Place::Connection),
+        Some(Work::Run(_)) => Destination::Run,
         _ if state.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() => {
             // Its handler refuses it.
             return Ok(Some(Destination::Here(Place::Node)));
@@ -159,6 +162,9 @@ fn preparation(
         }
         _ if view.is_some_and(|view| broadcast::is_needed(request, state, view)) => {
             Destination::Elsewhere(Way::Broadcast)
+        }
+        None if view.is_some() && !pending.is_any && pipeline::may_begin_run(request, state) => {
+            Destination::Run
         }
         Some(Work::CrossSlot(_) | Work::KeyList(_)) | None => return Ok(None),
     };
@@ -414,8 +420,7 @@ fn is_frozen(request: &Request<'_>, state: &ConnectionState) -> bool {
 fn would_overtake_waiter(request: &Request<'_>, state: &ConnectionState) -> bool {
     use CommandId as C;
     let Some((id, args)) = request.command else { return false };
-    let removes = matches!(id, C::LPop | C::RPop | C::LMove | C::RPopLPush | C::LMPop)
-        || matches!(id, C::ZPopMin | C::ZPopMax | C::ZMPop)
+    let removes = footprint::takes_elements(id)
         || matches!(id, C::Del | C::Unlink | C::Rename | C::RenameNx | C::Move);
     // The target of a move only gains an element.
     let count = if matches!(id, C::LMove | C::RPopLPush) { 1 } else { usize::MAX };

@@ -11,6 +11,7 @@ use super::finish::Finisher;
 use super::forward::Forwarder;
 use super::key_list::KeyLister;
 use super::order::ArrivalOrder;
+use super::pipeline::Runner;
 use super::route::{Destination, route};
 use super::stop::Stop;
 use super::{blocking, propose};
@@ -65,6 +66,7 @@ pub(super) fn serve(
             Destination::MetadataLog => propose::change(request, state, continuation, env),
             Destination::Block => blocking::run(request, state, replies, continuation, env),
             Destination::KeyList => KeyLister { request, state, replies, continuation, env }.run(),
+            Destination::Run => Runner { request, state, replies, continuation, env }.run(),
             Destination::Here(place) => {
                 Executor { request, state, replies, continuation, effects, order, env }
                     .execute(place)

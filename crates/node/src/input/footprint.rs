@@ -1,6 +1,6 @@
 //! Determines which slots a command touches, and how.
 
-use ringhold_cluster::codec::Decode;
+use ringhold_cluster::codec::{Decode, Reader};
 use ringhold_request::args::Args;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{Command, CommandId, KeySpec, ReturnsValue, Routing};
@@ -79,6 +79,9 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scop
     if let Some(slot) = addressed_slot(id, args) {
         return Scope::Slot(slot);
     }
+    if let Some(slots) = read_slots(id, args) {
+        return Scope::of_slots(slots);
+    }
     let command = id.resolve(args.get(1));
     if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
         return Scope::Slot(home);
@@ -105,6 +108,13 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scop
 /// Returns whether a command may change stored data.
 pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
     id.resolve(args.get(1)).is_write()
+}
+
+/// Returns whether a command takes elements that a blocked client could be waiting for.
+#[inline]
+pub(crate) fn takes_elements(id: CommandId) -> bool {
+    use CommandId::{LMPop, LMove, LPop, RPop, RPopLPush, ZMPop, ZPopMax, ZPopMin};
+    matches!(id, LPop | RPop | LMove | RPopLPush | LMPop | ZPopMin | ZPopMax | ZMPop)
 }
 
 /// Classifies a command by its name and arguments.
@@ -160,6 +170,20 @@ pub(crate) fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) 
 #[inline]
 pub(crate) fn is_transaction_step(id: CommandId, args: Args<'_>) -> bool {
     id == CommandId::Cluster && (args.is(1, "transaction") || args.is(1, "transaction-read"))
+}
+
+/// Returns the slots of a read without locks, whose encodings follow each other in one argument.
+#[inline]
+pub(crate) fn read_slots(id: CommandId, args: Args<'_>) -> Option<Vec<Slot>> {
+    if id != CommandId::Cluster || !args.is(1, "transaction-read") {
+        return None;
+    }
+    let mut reader = Reader::new(args.get(2));
+    let mut slots = vec![Slot::decode(&mut reader).ok()?];
+    while !reader.is_empty() {
+        slots.push(Slot::decode(&mut reader).ok()?);
+    }
+    Some(slots)
 }
 
 /// Returns the slot of an internal command that names one instead of keys.

@@ -83,7 +83,8 @@ impl Session {
     pub(crate) fn charge(&mut self, node: &NodeState) {
         let len = self.unread.bytes.len();
         let queued_len = self.reply_queue.as_ref().map_or(0, |queue| queue.buffered_len());
-        let buffered = len + self.state.buffered_len() + queued_len;
+        let buffered =
+            len + self.state.buffered_len() + queued_len + self.continuation.buffered_len();
         let before = std::mem::replace(&mut self.buffered_len, buffered);
         if let Some(record) = self.record().filter(|_| before > 0 || buffered > 0) {
             record.set_input(Input {

@@ -3,6 +3,7 @@
 //! If that work is on other members, it begins when the connection has no pending replies. Their
 //! reply is then the only one in the queue, and goes to the request instead of the client.
 
+use super::run::Run;
 use crate::commands::server::proposal::Proposal;
 use crate::connection::ReplyMode;
 use crate::connection::transaction::LocalCommands;
@@ -24,6 +25,8 @@ pub(crate) enum Work {
     CrossSlot(Submitted),
     /// A memcached client gets a list of all keys, or with `None` their number.
     KeyList(Option<Listing>),
+    /// The request and some later ones run as one program. This work outlasts the request.
+    Run(Run),
 }
 
 /// The work of a connection's next request, if any, and the reply to that work.
@@ -52,6 +55,18 @@ impl Continuation {
         if let Some(begun) = &mut self.0 {
             begun.1.get_or_insert_with(take);
         }
+    }
+
+    /// Returns the run that has its reply, if that is the work.
+    pub(crate) fn run(&mut self) -> Option<(&mut Run, &[u8])> {
+        let (Work::Run(run), Some(reply)) = self.0.as_deref_mut()? else { return None };
+        Some((run, reply))
+    }
+
+    /// Returns the bytes of the reply that a run holds.
+    #[inline]
+    pub(crate) fn buffered_len(&self) -> usize {
+        if let Some((Work::Run(_), Some(reply))) = self.0.as_deref() { reply.len() } else { 0 }
     }
 
     pub(crate) fn take(&mut self) -> Option<(Work, Vec<u8>)> {

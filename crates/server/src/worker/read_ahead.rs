@@ -50,8 +50,8 @@ pub(crate) struct Rejection {
     counter: CommandCounter,
     /// Number of commands whose error has not been sent.
     unanswered: u64,
-    /// Whether the first of them may have been executed.
-    is_in_doubt: bool,
+    /// Number of the first of them that may have been executed.
+    in_doubt_count: usize,
 }
 
 impl Worker {
@@ -120,7 +120,7 @@ impl Worker {
              replies exceed --max-pipeline ({})",
             ByteSize::from(self.shared.backlog_budget.len_max())
         );
-        let is_in_doubt = connection.session.has_begun_next_command();
+        let in_doubt_count = connection.session.begun_command_count();
         let mut counter = CommandCounter::default();
         let mut unanswered = connection.session.abandon_commands(&mut counter);
         if let Some(mut backlog) = connection.backlog.take() {
@@ -133,7 +133,7 @@ impl Worker {
             // Not every memcached command has a reply, so one error stands for all of them.
             unanswered = 1;
         }
-        connection.rejection = Some(Box::new(Rejection { counter, unanswered, is_in_doubt }));
+        connection.rejection = Some(Box::new(Rejection { counter, unanswered, in_doubt_count }));
         self.enqueue(idx);
     }
 
@@ -151,7 +151,8 @@ impl Worker {
         }
         let mut out = Output::default();
         for _ in 0..count {
-            let is_in_doubt = std::mem::take(&mut rejection.is_in_doubt);
+            let is_in_doubt = rejection.in_doubt_count > 0;
+            rejection.in_doubt_count -= usize::from(is_in_doubt);
             out.bytes.extend_from_slice(if is_in_doubt { IN_DOUBT } else { ERROR });
         }
         connection.session.translate_last_error(0, &mut out);

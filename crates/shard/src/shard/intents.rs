@@ -398,6 +398,7 @@ impl ShardState {
     pub fn transition(&mut self, slot: Slot, transition: Transition, now: Now) {
         // The calls of an intent remove expired entries without a new version.
         *self.last_version_mut(slot) += 1;
+        self.log.note_era(slot);
         let clock_us = self.log.now_of(slot, now).unix_micros;
         if let Transition::Resolve { .. } = transition
             && !without(Rule::VersionClock)

@@ -61,7 +61,7 @@ impl Log for MoveLog<'_> {
         let stamp =
             Stamp { clock_us: replication.clock_of(slot, log.now), version: self.version.0 };
         replication.append(namespace, slot, &change, stamp, log.seed);
-        log.write_log.append(namespace, slot, &change, self.version);
+        log.note_stored(namespace, slot, &change, self.version);
         self.version
     }
 

@@ -50,7 +50,7 @@ impl PatchLog for ShardLog {
             *last = version;
             let stamp = Stamp { clock_us, version: version.0 };
             replication.append_patch(target, previous, patch, stamp);
-            self.write_log.append(target.ns, slot, &put, version);
+            self.note_stored(target.ns, slot, &put, version);
             self.changes.total += 1;
             self.notify_observers(target.ns, slot, &put);
             version

@@ -41,6 +41,7 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("transaction.yielded", 50),
     minimum("transaction.surveyed", 50),
     minimum("transaction.validated", 50),
+    minimum("transaction.second-round", 50),
     minimum("transaction.abandoned", 10),
     minimum("transaction.recovered", 10),
     minimum("transaction.transferred", 10),

@@ -30,6 +30,7 @@ mod one_server;
 mod operations;
 mod peer_versions;
 mod permissions;
+mod pipelines;
 mod replica_reads;
 mod routing;
 mod scripts;

@@ -132,7 +132,7 @@ pub(super) struct Attempt {
     fences: Option<Vec<FenceToken>>,
     fenced_at: Option<Instant>,
     pause: Option<fencing::Pause>,
-    positions: read_only::Positions,
+    reads: read_only::Reads,
     copying: Option<Copying>,
     round_count: u32,
     spent_ns: u64,
@@ -176,7 +176,7 @@ impl Attempt {
             fences: None,
             fenced_at: None,
             pause: None,
-            positions: read_only::Positions::new(),
+            reads: read_only::Reads::default(),
             copying: None,
             round_count: 0,
             spent_ns: 0,
@@ -234,7 +234,7 @@ impl Attempt {
                 self.postponed.append(&mut self.group);
                 None
             }
-            Phase::Reading | Phase::Validating => self.on_readings(replies, ctx),
+            Phase::Reading | Phase::Validating => self.on_readings(&replies, ctx),
             Phase::Preparing => Some(self.on_drafts(replies, ctx)),
             Phase::Copying => Some(self.on_part(&replies, ctx)),
             Phase::Awaiting
@@ -443,10 +443,7 @@ impl Attempt {
             {
                 continue;
             }
-            if !without(Rule::ReadLocks)
-                || call.id.command().is_write()
-                || self.phase == Phase::Reading
-            {
+            if !without(Rule::ReadLocks) || call.id.command().is_write() {
                 add_locks(call.id, call.args(), ctx.node.hash_seed, &mut locks);
             }
         }

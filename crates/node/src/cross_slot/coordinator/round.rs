@@ -26,8 +26,8 @@ pub(crate) const CONNECTION: usize = 2 * PEER_SESSION_FIRST - 1;
 pub(crate) enum Requests {
     /// An exactly-once write to each of some slots.
     ToSlots(Vec<(Slot, Vec<u8>)>),
-    /// A read of each of some slots.
-    Reads(Vec<(Slot, Vec<u8>)>),
+    /// A read of each of some groups of slots. Only that of one slot follows it to another member.
+    Reads(Vec<(Vec<Slot>, Vec<u8>)>),
     /// A round of a survey, for all primaries under one map.
     ToPrimaries(Vec<u8>),
     /// The same for some members, which get this much more time than for a broadcast.
@@ -37,7 +37,7 @@ pub(crate) enum Requests {
 /// The replies of a round, or the errors for their absence.
 #[derive(Debug)]
 pub(crate) struct Replies {
-    /// The slot of each reply. A survey has none.
+    /// The slot of each reply. Surveys and reads have none.
     pub(crate) slots: Vec<Slot>,
     pub(crate) bytes: Vec<Vec<u8>>,
 }
@@ -55,9 +55,16 @@ impl Round {
     /// Returns the number of the first request, and the unsent round.
     pub(crate) fn new(requests: &Requests, ctx: &mut Context<'_>) -> (u64, Self) {
         let kind = Kind::of(matches!(requests, Requests::ToSlots(_)));
-        let part = |bytes, to| Part::new(ClientContext::RESP.frame(bytes, false), to, kind);
+        let part =
+            |bytes: &Vec<u8>, to| Part::new(ClientContext::RESP.frame(bytes, false), to, kind);
         let (slots, parts): (Vec<_>, _) = match requests {
-            Requests::ToSlots(all) | Requests::Reads(all) => {
+            Requests::Reads(all) => {
+                let group = |(slots, bytes): &(Vec<Slot>, _)| {
+                    part(bytes, Route::Slot(slots[0])).with_other_slots_once(slots[1..].to_vec())
+                };
+                (Vec::new(), all.iter().map(group).collect())
+            }
+            Requests::ToSlots(all) => {
                 all.iter().map(|(slot, bytes)| (*slot, part(bytes, Route::Slot(*slot)))).unzip()
             }
             Requests::ToMembers(bytes, members, _) => {

@@ -34,6 +34,11 @@ use crate::timeouts::Timeouts;
 /// A program that reserves no more bytes than this saves the lookup of its quota.
 const UNCHECKED_CHARGE_MAX: u64 = 64 << 10;
 
+/// A run with longer replies, in bytes, fails, because its client may not be reading them.
+const RUN_REPLIES_LEN_MAX: usize = 8 << 20;
+/// No client sees it.
+const RUN_TOO_LONG: Failure = Failure::limit_text("ERR the replies of the run are too long");
+
 /// Leaves room for `MULTI` and a note in an entry of the slow log.
 const LOGGED_ARGS_MAX: usize = 30;
 
@@ -87,6 +92,7 @@ impl Submission {
                 caller.tracks_reads.then_some(Listener::Tracking { member, client: caller.client })
             }
         };
+        let has_version_6 = node.latest_view.get().is_some_and(|view| view.map.has_version_6());
         let state = Box::new(ConnectionState {
             protocol: state.protocol,
             namespace: state.namespace,
@@ -107,7 +113,7 @@ impl Submission {
             monitored: Vec::new(),
             round_count: 0,
             is_large: false,
-            is_optimistic: program.is_read_only(),
+            is_optimistic: program.is_read_only() && has_version_6,
             conflict_count: 0,
             silent: Vec::new(),
             parking: None,
@@ -135,7 +141,10 @@ impl Submission {
             counts: ctx.counts,
             out: &mut out,
         };
-        let result = primary::run_program(&self.program, &mut call);
+        let mut result = primary::run_program(&self.program, &mut call);
+        if self.program.is_run && call.out.bytes.len() > RUN_REPLIES_LEN_MAX {
+            result = Err(RUN_TOO_LONG);
+        }
         let Role::Replay(used) = role else { unreachable!("a program leaves its role in place") };
         (*replay, self.reply) = (used, out.bytes);
         self.monitored = std::mem::take(&mut replay.monitored);
@@ -238,7 +247,8 @@ impl Submission {
                 "(slots={slot_count} rounds={} conflicts={})",
                 self.round_count, self.conflict_count
             );
-            let mut args = Vec::from_iter(self.program.is_multi.then_some(&b"MULTI"[..]));
+            let name: &[u8] = if self.program.is_run { b"(pipeline)" } else { b"MULTI" };
+            let mut args = Vec::from_iter(self.program.is_multi.then_some(name));
             args.extend(
                 self.program
                     .commands

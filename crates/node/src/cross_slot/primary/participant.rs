@@ -30,9 +30,7 @@ use smallvec::SmallVec;
 use crate::commands::atomic::LockScope;
 use crate::commands::diversion::CallContext;
 use crate::commands::{Call, CommandResult, fault_text};
-use crate::cross_slot::message::{
-    Draft, INCOMPLETE, Listener, Prepared, Reading, SlotCall, Timing, YIELD,
-};
+use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Prepared, SlotCall, Timing, YIELD};
 use crate::cross_slot::pops::{self, Reports};
 use crate::cross_slot::primary::check_guard;
 use crate::cross_slot::program::is_guard;
@@ -44,9 +42,9 @@ use crate::input::moving;
 use crate::stats::Counter;
 
 /// The outcome of executing the calls to a slot.
-struct Drafted {
-    draft: Draft,
-    timing: Timing,
+pub(super) struct Drafted {
+    pub(super) draft: Draft,
+    pub(super) timing: Timing,
     /// Bytes by which the values of each namespace grow.
     growths: SmallVec<[(NamespaceId, u64); 1]>,
 }
@@ -118,34 +116,9 @@ pub(super) fn prepare(
     Ok(())
 }
 
-/// Executes the reads in the body of the request, without an intent.
-pub(super) fn read(slot: Slot, call: &mut Call<'_, '_>) -> Result<Reading, Failure> {
-    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
-    let mut draft = Draft::default();
-    let mut timing = Extension(None);
-    if !calls.is_empty() {
-        let mut unused = Intent { time: time::at_most(u64::MAX, slot, call), ..Intent::default() };
-        let before = (call.state.namespace, call.state.protocol);
-        let result = call.transact(LockScope::Slot(slot), |call| {
-            self::draft(slot, &calls, &[], &mut unused, call)
-        });
-        (call.state.namespace, call.state.protocol) = before;
-        let drafted = result?;
-        draft = drafted.draft;
-        timing.0 = Some(drafted.timing);
-    }
-    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))?;
-    let epoch = call
-        .access
-        .read(slot, |shard| Some(shard.replicas()?.epoch(slot)))
-        .ok_or(Failure::SYNTAX)?;
-    let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
-    Ok(Reading { draft, epoch, version, timing })
-}
-
 /// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
 /// that repeat the `earlier` round get the same versions.
-fn draft(
+pub(super) fn draft(
     slot: Slot,
     calls: &[SlotCall],
     mut earlier: &[PendingWrite],
@@ -281,7 +254,7 @@ fn to_repeat(
 }
 
 /// Registers the client of a drafted call for the next change of its keys.
-fn register(made: &SlotCall, reply: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn register(made: &SlotCall, reply: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
     let Some(listener) = made.listener else { return Ok(()) };
     let parsed = Parsed::of(&made.command)?;
     let command = parsed.id.resolve(parsed.args().get(1));

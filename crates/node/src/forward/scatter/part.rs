@@ -101,6 +101,8 @@ pub(crate) struct Part {
     pub(super) may_be_applied: bool,
     /// Whether it is never sent again: it was read in place, or other parts have replaced it.
     is_settled: bool,
+    /// Whether it fails instead of being sent again, because its sender can divide it.
+    is_sent_once: bool,
     send_count: u64,
     /// When its recipient was last asked about it.
     probed_at: Instant,
@@ -135,6 +137,7 @@ impl Part {
             recorded_since: None,
             may_be_applied: false,
             is_settled: false,
+            is_sent_once: false,
             send_count: 0,
             probed_at: Instant(0),
             state: State::Unsent(MapIdx(0), Instant(0)),
@@ -149,6 +152,11 @@ impl Part {
     /// Adds slots that must have the same primary as the one that routes the part.
     pub(crate) fn with_other_slots(self, other_slots: Vec<Slot>) -> Self {
         Self { other_slots, ..self }
+    }
+
+    /// Like [`Self::with_other_slots`], for a read that fails unless its first recipient serves it.
+    pub(crate) fn with_other_slots_once(self, other_slots: Vec<Slot>) -> Self {
+        Self { is_sent_once: !other_slots.is_empty(), other_slots, ..self }
     }
 
     /// Marks a new part, which is routed by its slot, as sent to `member` at `time`. If it was sent
@@ -260,6 +268,10 @@ impl Part {
     /// The retry is delayed, because the member that rejected the part (possibly this one) will
     /// reject it again until something changes.
     pub(super) fn send_again(&mut self, idx: MapIdx) {
+        if self.is_sent_once {
+            self.state = State::Failed(Fault::NotServed);
+            return;
+        }
         let after = match self.state {
             State::Sent(.., at) => at.after(RETRY_INTERVAL),
             State::Unsent(_, after) | State::Deferred(after) => after,

@@ -104,7 +104,7 @@ impl Log for DeltaLog<'_> {
         if let Some((step, start)) = stepped {
             step.note_patch(namespace, key, start);
         }
-        log.write_log.append(namespace, slot, &change, version);
+        log.note_stored(namespace, slot, &change, version);
         log.notify_observers(namespace, slot, &change);
         version
     }

@@ -62,7 +62,7 @@ impl Log for InstallLog<'_> {
         };
         let (touched, stamp) = (hash_of(log.seed.hash(key)), Stamp { clock_us, version });
         replication.record(slot, Some(touched), stamp, |it, _| it.staging(&install.to_bytes()));
-        log.write_log.append(namespace, slot, &change, Version(version));
+        log.note_stored(namespace, slot, &change, Version(version));
         log.notify_observers(namespace, slot, &change);
         Version(version)
     }

@@ -120,7 +120,8 @@ impl Reader {
             && sum([0, 2, 4]) == sum([1, 3, 5])
             && created_count == counter(7)
         {
-            seen.operations.push((at, Operation { after: self.after.unwrap_or(0), accesses }));
+            let after = self.after.unwrap_or(0);
+            seen.operations.push((at, Operation { after, is_pipelined: false, accesses }));
         } else {
             let (count, distinct) = (entries.len(), by_name.len());
             let text = format!(

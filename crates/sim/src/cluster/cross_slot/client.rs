@@ -35,6 +35,8 @@ enum Request {
     Get(u64),
     Add(u64),
     Audit,
+    /// Plain commands that must run in order: each counter, and what is added to it if anything.
+    Pipeline([(u64, u64); 6]),
     /// Increments two counters and reads a third.
     Multi([u64; 3]),
     /// The same, but watches and reads the third before the transaction.
@@ -118,6 +120,10 @@ impl Client {
         seen.is_enabled && seen.is_running
     }
 
+    fn is_isolated(&self) -> bool {
+        self.conditions.cross_slot.borrow().is_isolated.get(&self.host) == Some(&true)
+    }
+
     fn pause(&mut self, state: State, now: Instant, out: &mut Outputs) {
         (self.state, self.due) =
             (state, now.after(Duration::from_millis(self.prng.below(PAUSE_MAX_MS))));
@@ -139,6 +145,12 @@ impl Client {
         let any = self.prng.below(6);
         let keys = [any, (any + 1 + 2 * self.prng.below(3)) % 6, (any + 2) % 6];
         match self.prng.below(12) {
+            0 | 1 if self.is_isolated() => {
+                let has_writes = self.prng.below(2);
+                let mut command =
+                    || (self.prng.below(6), has_writes * self.prng.below(2) * PLAIN_STEP);
+                Request::Pipeline([(); 6].map(|()| command()))
+            }
             0..3 => Request::Get(any),
             3 => Request::Add(any),
             4 => Request::Audit,
@@ -163,10 +175,14 @@ impl Client {
                 )
             }
             Request::Census => format!("EVAL \"{CENSUS}\" 0 k7"),
-            Request::Audit
-                if self.conditions.cross_slot.borrow().is_isolated.get(&self.host)
-                    == Some(&true) =>
-            {
+            Request::Pipeline(commands) => {
+                let text_of = |(key, step)| match step {
+                    0 => format!("GET k{key}"),
+                    _ => format!("INCRBY k{key} {step}"),
+                };
+                commands.map(text_of).join(";")
+            }
+            Request::Audit if self.is_isolated() => {
                 out.cover("transaction.isolated");
                 "MGET k0 k1 k2 k3 k4 k5".to_owned()
             }
@@ -208,8 +224,13 @@ impl Client {
         let accesses = self.accesses_of(request, &values);
         self.pause(State::Idle, now, out);
         let mut seen = self.conditions.cross_slot.borrow_mut();
-        if let Some(accesses) = accesses {
-            seen.operations.push((self.time(), Operation { after, accesses }));
+        if let (Request::Pipeline(_), Some(accesses)) = (request, &accesses) {
+            for (idx, &access) in accesses.iter().enumerate() {
+                let operation = Operation { after, is_pipelined: idx > 0, accesses: vec![access] };
+                seen.operations.push((self.time(), operation));
+            }
+        } else if let Some(accesses) = accesses {
+            seen.operations.push((self.time(), Operation { after, is_pipelined: false, accesses }));
         } else {
             let text = format!("{request:?} got {values:?} after {} commits", self.committed_count);
             seen.wrong_reply.get_or_insert_with(|| (self.time(), text));
@@ -224,6 +245,10 @@ impl Client {
                 return Some(vec![(key, [value; 2])]);
             }
             (Request::Add(key), &[value]) => return Some(vec![(key, [value - PLAIN_STEP, value])]),
+            (Request::Pipeline(commands), [_, _, _, _, _, _]) => {
+                let access = |((key, step), &value)| (key, [value - step, value]);
+                return Some(commands.into_iter().zip(values).map(access).collect());
+            }
             (Request::Audit, &[a, b, c, d, e, f])
                 if (a + c + e) % PLAIN_STEP == (b + d + f) % PLAIN_STEP =>
             {

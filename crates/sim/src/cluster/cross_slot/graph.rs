@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Operation {
     /// The number of requests that had been answered when it was sent.
     pub(super) after: usize,
+    /// Whether it was behind the previous operation in a pipeline.
+    pub(super) is_pipelined: bool,
     /// Each counter that it used, with its value before and after.
     pub(super) accesses: Vec<(u64, [u64; 2])>,
 }
@@ -21,6 +23,9 @@ pub(super) fn check(operations: &[Operation]) -> Result<(), String> {
         successors[count + operation.after].push(idx);
         successors[idx].push(count + idx + 1);
         successors[count + idx].push(count + idx + 1);
+        if operation.is_pipelined {
+            successors[idx - 1].push(idx);
+        }
         for &(key, [before, after]) in &operation.accesses {
             if before != after && !replaced.insert((key, before)) {
                 return Err(format!("two writes replaced {before} in counter {key}"));
@@ -64,9 +69,25 @@ mod tests {
             ([write, old], 0, [old, write], false),
             ([write, old], 0, [[0, 7], old], false),
         ] {
-            let history = [(0, first), (after, second)]
-                .map(|(after, it)| Operation { after, accesses: (0..).zip(it).collect() });
+            let history = [(0, first), (after, second)].map(|(after, it)| Operation {
+                after,
+                is_pipelined: false,
+                accesses: (0..).zip(it).collect(),
+            });
             assert_eq!(check(&history).is_ok(), is_serial, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn later_write_of_a_pipeline_is_not_seen_before_an_earlier_one() {
+        let operation = |is_pipelined, accesses| Operation { after: 0, is_pipelined, accesses };
+        for (is_pipelined, is_serial) in [(false, true), (true, false)] {
+            let history = [
+                operation(false, vec![(0, [0, 1])]),
+                operation(is_pipelined, vec![(1, [0, 1])]),
+                operation(false, vec![(0, [0, 0]), (1, [1, 1])]),
+            ];
+            assert_eq!(check(&history).is_ok(), is_serial);
         }
     }
 }

@@ -50,7 +50,7 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     {
         name: "client|import-source", arity: 3, since: "8.1.0", flags: SERVER,
         syntax: "<ON|OFF>",
-        summary: "Marks the connection as an import, whose writes `INFO writers` does not count.",
+        summary: "Marks an import: `INFO writers` omits it, and its slots need no order.",
     }
     {
         name: "client|info", arity: 2, since: "6.2.0", flags: SERVER, tips: VOLATILE,
@@ -500,8 +500,8 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|transaction-read", arity: 5, since: "8.2.0", flags: ADMIN,
         traits: Traits::INTERNAL,
-        syntax: "slot header body",
-        summary: "Internal: reads one slot for a transaction without locks.",
+        syntax: "slots header body",
+        summary: "Internal: reads some slots for a transaction without locks.",
     }
 };
 

@@ -51,7 +51,7 @@ impl Attempt {
         let submission = &self.group[idx];
         let namespace = submission.namespace();
         let is_wanted = node.samples.are_wanted(namespace, node.layouts(), &view.map);
-        (is_wanted && !self.replay.has_queries()).then(|| {
+        (is_wanted && !submission.program.is_run && !self.replay.has_queries()).then(|| {
             let weight =
                 weight_of(submission.keys.len().max(self.replay.slot_count() / self.group.len()));
             let sample =

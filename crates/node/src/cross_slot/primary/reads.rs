@@ -1,0 +1,85 @@
+//! A primary's part in a program that only reads, and takes no locks.
+
+use ringhold_cluster::codec::{Decode, Encode, Extension};
+use ringhold_request::error::Failure;
+use ringhold_shard::intents::Intent;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::participant::{Drafted, draft, register};
+use crate::commands::atomic::LockScope;
+use crate::commands::{Call, CommandResult};
+use crate::cross_slot::message::{Draft, Reading, Readings, SlotCall, SlotReading};
+use crate::cross_slot::time;
+use crate::eras::Moment;
+use crate::input::footprint::read_slots;
+
+/// No further slot is read once the replies have this many bytes, because all shards are locked.
+const REPLIES_LEN_MAX: usize = 1 << 20;
+
+/// Serves a [`ReadSlots`](crate::cross_slot::message::Header::ReadSlots), whose shards are locked.
+pub(super) fn run(since: Moment, call: &mut Call<'_, '_>) -> CommandResult {
+    let slots = read_slots(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
+    let calls = Vec::<Vec<SlotCall>>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let mut readings = Vec::with_capacity(calls.len());
+    let mut has_expiry = false;
+    let mut replies_len = 0;
+    without_intent(slots[0], call, |call| {
+        for (&slot, calls) in slots.iter().zip(&calls) {
+            if replies_len >= REPLIES_LEN_MAX {
+                break;
+            }
+            // An entry can be hidden before it is removed, and then leaves no trace of a change.
+            has_expiry |= time::is_expiry_due(slot, calls, call);
+            let reading = read(slot, calls, call)?;
+            replies_len += reading.draft.replies.iter().map(|reply| reply.len()).sum::<usize>();
+            readings.push(reading);
+        }
+        Ok(())
+    })?;
+    for (calls, reading) in calls.iter().zip(&readings) {
+        register_all(calls, &reading.draft, call)?;
+    }
+    let is_current = |slot: &Slot| call.access.read(*slot, |shard| since.is_current(*slot, shard));
+    let is_unchanged = !has_expiry && slots.iter().all(is_current);
+    let moment =
+        call.access.read(slots[0], |shard| Some(call.node.eras.now(shard.replicas()?.view())));
+    let moment = moment.ok_or(Failure::SYNTAX)?;
+    call.reply().bulk(&Readings { slots: readings, is_unchanged, moment }.to_bytes());
+    Ok(())
+}
+
+/// Serves a [`Read`](crate::cross_slot::message::Header::Read).
+pub(super) fn of_one_slot(slot: Slot, call: &mut Call<'_, '_>) -> Result<Reading, Failure> {
+    let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
+    let SlotReading { draft, timing } =
+        without_intent(slot, call, |call| read(slot, &calls, call))?;
+    register_all(&calls, &draft, call)?;
+    let epoch = call.access.read(slot, |shard| Some(shard.replicas()?.epoch(slot)));
+    let epoch = epoch.ok_or(Failure::SYNTAX)?;
+    let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
+    let timing = Extension(Some(timing).filter(|_| !calls.is_empty()));
+    Ok(Reading { draft, epoch, version, timing })
+}
+
+/// Runs `body` as a transaction on the locked shards. The connection keeps its options.
+fn without_intent<R>(
+    slot: Slot,
+    call: &mut Call<'_, '_>,
+    body: impl FnOnce(&mut Call<'_, '_>) -> Result<R, Failure>,
+) -> Result<R, Failure> {
+    let before = (call.state.namespace, call.state.protocol);
+    let result = call.transact(LockScope::Slot(slot), body);
+    (call.state.namespace, call.state.protocol) = before;
+    result
+}
+
+fn read(slot: Slot, calls: &[SlotCall], call: &mut Call<'_, '_>) -> Result<SlotReading, Failure> {
+    let mut unused = Intent { time: time::at_most(u64::MAX, slot, call), ..Intent::default() };
+    let Drafted { draft, timing, .. } = draft(slot, calls, &[], &mut unused, call)?;
+    Ok(SlotReading { draft, timing })
+}
+
+fn register_all(calls: &[SlotCall], draft: &Draft, call: &mut Call<'_, '_>) -> CommandResult {
+    calls.iter().zip(&draft.replies).try_for_each(|(made, reply)| register(made, reply, call))
+}
