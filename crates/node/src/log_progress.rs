@@ -220,8 +220,10 @@ impl Progress {
     }
 
     fn status(&self, view: &View) -> LogStatus {
-        if !self.is_whole || self.is_left_behind {
+        if self.has_lost_records || self.is_left_behind {
             LogStatus::Behind
+        } else if !self.is_whole {
+            LogStatus::Starting
         } else if self.stalled_since.is_some() && !view.is_standalone() {
             LogStatus::Stalled
         } else {

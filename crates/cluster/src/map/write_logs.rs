@@ -23,11 +23,13 @@ pub enum LogStatus {
     Current,
     /// The disk is slow or fails. No write has relied on another member's log for long.
     Stalled,
-    /// It lacks older writes, so only an operator may let it be served.
+    /// Its first base is being written, or it has not reported. A complete file is whole even so.
     #[default]
+    Starting,
+    /// It lacks older writes, so only an operator may let it be served.
     Behind,
 }
-encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind });
+encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind, 4 => Starting });
 
 /// What the successor of a member has reported about its files, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +93,7 @@ pub(super) struct WriteLogs {
 encoded_struct!(WriteLogs { wanted, stable, records });
 
 impl Map {
-    /// Returns the record of `member`, or `None` if it keeps no write log.
+    /// Returns the record of `member`, or `None` if it has reported no write log.
     #[must_use]
     pub fn write_log(&self, member: Member) -> Option<LogRecord> {
         self.version_6.as_ref()?.write_logs.records.get(&member).copied()

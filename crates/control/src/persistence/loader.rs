@@ -114,7 +114,6 @@ impl Task {
                     remove_interrupted(dir, &view, request.saved);
                     if request.purpose == Purpose::Restore
                         && !path.exists()
-                        && view.map.write_log(request.saved).is_some()
                         && !log.for_replay().is_empty()
                     {
                         self.replay(&log, &request, &view.map);

@@ -111,7 +111,7 @@ impl Node {
         let Some(mut snapshots) = self.snapshots.take() else { return };
         let files = self.conditions.snapshot_files.borrow();
         let has_snapshot = files.contains_key(&request.saved);
-        let log = self.log_files(request, map);
+        let log = self.log_files(request);
         if !has_snapshot {
             out.cover("snapshot.missing");
         }

@@ -57,10 +57,9 @@ impl Node {
     }
 
     /// Returns the files from which `request` could be replayed.
-    pub(super) fn log_files(&self, request: &LoadRequest, map: &Map) -> Vec<Vec<u8>> {
+    pub(super) fn log_files(&self, request: &LoadRequest) -> Vec<Vec<u8>> {
         let disks = self.conditions.log_disks.borrow();
-        let disk = disks.get(&self.host).filter(|_| map.write_log(request.saved).is_some());
-        disk.map(|disk| disk.for_replay(request.saved)).unwrap_or_default()
+        disks.get(&self.host).map(|disk| disk.for_replay(request.saved)).unwrap_or_default()
     }
 
     /// Starts a replay. An operator accepts a log that is behind, but expects to lose writes only
@@ -73,7 +72,7 @@ impl Node {
         now: Now,
         out: &mut Outputs,
     ) -> Option<Replay<Cursor<Vec<u8>>>> {
-        let record = map.write_log(request.saved)?;
+        let record = map.write_log(request.saved).unwrap_or_default();
         let outline = Outline::read(files.iter().map(Vec::as_slice), record.confirmed);
         if let Some((_, error)) = &outline.damage {
             out.note(|| format!("cannot load its write log: {error}"));
