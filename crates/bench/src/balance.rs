@@ -402,7 +402,7 @@ fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
          is over batches, {BATCHES} per second. *uniform* is the p99 of an identical cluster \
          under a uniform load. The two loads alternate every {} ms, so that noise on the machine \
          affects both. Figures are medians of {ROUNDS} rounds of {} s per load. These nodes are \
-         lightly loaded, so the balancer's threshold is lowered to a thousandth of a CPU \
+         lightly loaded, so the balancer's threshold is lowered to a thousandth of their CPU \
          (`busy=0.001`).\n\n| load | before | after | best possible | slots handed over | \
          failovers | p99, ms | uniform | ratio | target: ≤ {IMBALANCE_MAX} or {OVER_BEST_MAX} × best, and p99 ≤ \
          {P99_RATIO_MAX} × |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",

@@ -72,6 +72,9 @@ struct NodeLoad {
     zone: Arc<str>,
     /// The node's fair share of the load is proportional to this weight.
     weight: u64,
+    /// CPU use, and the use from which the node is busy, in nanoseconds per second.
+    cpu: u64,
+    busy_cpu: u64,
     load: u64,
     /// Part of `load` spent on forwarding requests to other nodes.
     forwarding_load: u64,
@@ -81,6 +84,12 @@ struct NodeLoad {
     /// Memory use while the planned moves run, when no outgoing replica has been dropped yet.
     used_peak: u64,
     limit: u64,
+}
+
+impl NodeLoad {
+    fn is_busy(&self) -> bool {
+        self.cpu >= self.busy_cpu
+    }
 }
 
 /// A slot and its cost to its primary.
@@ -104,7 +113,6 @@ pub struct LoadModel {
     items: Vec<ModelSlot>,
     weights: u64,
     loads: u64,
-    is_busy: bool,
     /// Memory level from which data is moved off a node.
     memory_high: Level,
     tuning: Tuning,
@@ -194,6 +202,8 @@ impl LoadModel {
                 member: record.member(*id),
                 zone: Arc::clone(&record.announced.zone),
                 weight,
+                cpu: report.sum().cpu,
+                busy_cpu: tuning.busy_cpu(report.capacity),
                 load: load_of(report.sum()),
                 forwarding_load: load_of(report.forwarded),
                 forwarding_load_max: forwarding_load_max(
@@ -231,11 +241,9 @@ impl LoadModel {
         }
         let mut overridden = SlotSet::default();
         map.balancing.overrides.iter().for_each(|of| overridden.extend(&of.slots));
-        let most = u64::from(tuning.busy_min).saturating_mul(1_000_000);
         Ok(Self {
             weights: nodes.iter().map(|node_load| node_load.weight).sum::<u64>().max(1),
             loads: nodes.iter().map(|node_load| node_load.load).sum::<u64>().max(1),
-            is_busy: all.iter().any(|report| report.sum().cpu >= most),
             memory_high: memory_high(&map.balancing),
             nodes,
             items,
@@ -259,7 +267,7 @@ impl LoadModel {
     /// Returns whether any node uses enough CPU for load balancing to matter.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.is_busy
+        self.nodes.iter().any(NodeLoad::is_busy)
     }
 
     /// Returns the load level of the busiest node.
@@ -295,7 +303,13 @@ impl LoadModel {
     }
 
     fn is_uneven(&self) -> bool {
-        self.is_busy && self.load_level_max() >= self.tuning.threshold
+        (0..self.nodes.len()).any(|idx| self.is_overloaded(idx))
+    }
+
+    /// Returns whether node `idx` is busy and at or above the threshold. The clients of any other
+    /// node would gain nothing from a move.
+    fn is_overloaded(&self, idx: usize) -> bool {
+        self.nodes[idx].is_busy() && self.level(idx) >= self.tuning.threshold
     }
 
     /// Searches for the best rebalancing plan and returns it with the placement overrides that
@@ -367,12 +381,12 @@ impl LoadModel {
         (decision, overrides)
     }
 
-    /// Returns whether a node that was at or above the threshold in `before` has less load now.
+    /// Returns whether a node that was overloaded in `before` has less load now.
     /// Evening out nodes that would not have started the balancer is no reason to move slots.
     fn relieves(&self, before: &Self) -> bool {
         (0..self.nodes.len()).any(|idx| {
-            let level = before.level(idx);
-            level >= self.tuning.threshold && self.level(idx).saturating_add(STEP_GAIN_MIN) <= level
+            before.is_overloaded(idx)
+                && self.level(idx).saturating_add(STEP_GAIN_MIN) <= before.level(idx)
         })
     }
 

@@ -55,7 +55,8 @@ pub struct Tuning {
     pub copies_max: u32,
     /// Maximum rate of data moved to balance load, in bytes per second.
     pub rate: u64,
-    /// CPU use, in thousandths of a core, that some node must reach before load is balanced.
+    /// CPU use from which a node is relieved of load, in thousandths of its capacity. Above 1000,
+    /// it is in thousandths of a core.
     pub busy_min: u32,
     /// Weights of the load metrics.
     pub mix: LoadWeights,
@@ -82,7 +83,8 @@ encoded_struct!(Tuning {
 });
 
 impl Tuning {
-    /// The default settings.
+    /// The default settings. In an M/M/1 queue, a request waits longer than its service takes from
+    /// a utilization of one half, which is the source of `busy_min`.
     pub const DEFAULT: Self = Self {
         is_enabled: true,
         threshold: 1100,
@@ -92,11 +94,21 @@ impl Tuning {
         cooldown_s: 60,
         copies_max: 256,
         rate: 16 << 20,
-        busy_min: 50,
+        busy_min: 500,
         mix: LoadWeights { cpu: 1, bytes: 0, operations: 0 },
         hot_key_reads_min: 1000,
         hot_key_lease_ms: 20,
     };
+
+    /// The default settings before feature version 6. Stored maps and logs imply them.
+    const FORMER_DEFAULT: Self = Self { busy_min: 50, ..Self::DEFAULT };
+
+    /// Returns the CPU time, in nanoseconds per second, from which a node is busy if it has
+    /// `capacity` thousandths of a core.
+    pub(crate) fn busy_cpu(&self, capacity: u32) -> u64 {
+        let unit = if self.busy_min > 1000 { 1000 } else { capacity };
+        (u64::from(self.busy_min) * u64::from(unit)).saturating_mul(1000)
+    }
 
     /// Returns whether every setting is within its range.
     #[must_use]
@@ -128,12 +140,6 @@ impl Tuning {
             (cpu | bytes | operations > 0, "one of cpu, bytes and operations must be above 0"),
         ];
         rules.into_iter().try_for_each(|(holds, rule)| if holds { Ok(()) } else { Err(rule) })
-    }
-}
-
-impl Default for Tuning {
-    fn default() -> Self {
-        Self::DEFAULT
     }
 }
 
@@ -290,7 +296,7 @@ impl Decision {
 }
 
 /// The balancer's state in the map.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Balancing {
     pub tuning: Tuning,
     /// Placement overrides, sorted by owner list. Each slot appears at most once.
@@ -301,7 +307,21 @@ pub struct Balancing {
 
 encoded_struct!(Balancing { tuning, overrides, decisions });
 
+impl Default for Balancing {
+    /// Returns the state of a map whose encoding omits it.
+    fn default() -> Self {
+        Self { tuning: Tuning::FORMER_DEFAULT, overrides: Vec::new(), decisions: Vec::new() }
+    }
+}
+
 impl Balancing {
+    /// Replaces the former default of `busy_min` with the current one.
+    pub(super) fn upgrade_tuning(&mut self) {
+        if self.tuning.busy_min == Tuning::FORMER_DEFAULT.busy_min {
+            self.tuning.busy_min = Tuning::DEFAULT.busy_min;
+        }
+    }
+
     /// Returns the overriding owners of `slot`, primary first, or an empty slice if placement
     /// decides.
     #[must_use]

@@ -232,9 +232,10 @@ impl Map {
 
     /// Enables version 6 and all earlier ones, if every member supports it.
     pub(super) fn enable_version_6(&mut self) {
-        if self.node_below(6).is_none() {
+        if self.node_below(6).is_none() && !self.has_version_6() {
             self.enable_version_5();
-            self.version_6.get_or_insert_default();
+            self.version_6 = Some(Arc::default());
+            Arc::make_mut(&mut self.balancing).upgrade_tuning();
         }
     }
 }

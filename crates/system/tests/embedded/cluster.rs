@@ -29,8 +29,12 @@ pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
 
 /// Keeps slots in place. On a slow host, a test's own requests are enough load to move them.
 pub(crate) fn pause_balancer(node: &Node) {
+    tune_balancer(node, r#"{"enabled":false}"#);
+}
+
+fn tune_balancer(node: &Node, settings: &str) {
     let http = &mut Client::connect(&node.http()[0]);
-    assert_eq!(send(http, "PATCH /v1/cluster/balancer", "", r#"{"enabled":false}"#).0, 200);
+    assert_eq!(send(http, "PATCH /v1/cluster/balancer", "", settings).0, 200);
 }
 
 /// Waits until `predicate` holds for every node's view of the cluster. Panics with `what` on
@@ -427,6 +431,7 @@ fn no_request_fails_during_a_rolling_restart() {
     const FAST: &str = "c";
     // The balancer runs, so its moves compete with the drains.
     let mut nodes = vec![Node::start(&named("a", &[])).expect("the node starts")];
+    tune_balancer(&nodes[0], r#"{"busy":0.01}"#);
     nodes.push(start("b", &nodes.iter().collect::<Vec<_>>()));
     let fast = named(FAST, &nodes.iter().collect::<Vec<_>>());
     let fast = Settings { drain: Drain::Primaries, ..fast };

@@ -18,6 +18,9 @@ const STAMP: DecisionStamp = DecisionStamp { number: 1, at_ms: 1 };
 /// CPU time of one core, in nanoseconds per second.
 const CORE: u64 = 1_000_000_000;
 
+/// Settings under which all nodes are busy if they share the load of one core.
+const EAGER: Tuning = Tuning { busy_min: 50, ..Tuning::DEFAULT };
+
 /// CPU cost of each slot to its primary, in nanoseconds per second.
 type Costs = BTreeMap<Slot, u64>;
 
@@ -100,7 +103,14 @@ impl Fixture {
     }
 }
 
+/// Returns a cluster with the settings [`EAGER`].
 fn cluster(nodes: u32, slots: u16) -> Fixture {
+    let mut fixture = default_cluster(nodes, slots);
+    fixture.apply(Command::SetBalancer { tuning: EAGER });
+    fixture
+}
+
+fn default_cluster(nodes: u32, slots: u16) -> Fixture {
     let mut fixture = Fixture::with_slots(nodes, slots);
     let all: Vec<Member> = fixture.map.members().collect();
     fixture.settle(&all);
@@ -164,6 +174,43 @@ fn static_load_is_balanced_and_converges() {
             "seed {seed}: the balancer should have converged"
         );
     }
+}
+
+/// Returns costs that put `cpu` on the slots of the first node.
+fn on_first_node(map: &Map, cpu: u64) -> Costs {
+    let slots = map.slots_where(|config| config.primary == Some(FIRST_MEMBER));
+    slots.iter().map(|slot| (slot, cpu / slots.len() as u64)).collect()
+}
+
+#[test]
+fn only_a_node_that_uses_half_of_its_capacity_is_relieved() {
+    let mut fixture = default_cluster(3, 300);
+    let check = |map: &Map, capacity, cpu, is_relieved| {
+        let mut reported = reports(map, &on_first_node(map, cpu));
+        reported.values_mut().for_each(|report| report.capacity = capacity);
+        let cause = load_model(map, &reported).causes().next();
+        assert_eq!(cause.is_some(), is_relieved, "{cpu} ns with a capacity of {capacity}");
+    };
+    check(&fixture.map, 1000, CORE * 4 / 10, false);
+    check(&fixture.map, 1000, CORE * 6 / 10, true);
+    check(&fixture.map, 8000, CORE * 3, false);
+    check(&fixture.map, 50, CORE * 3 / 100, true);
+
+    // A setting above 1 counts cores.
+    fixture.apply(Command::SetBalancer { tuning: Tuning { busy_min: 2000, ..Tuning::DEFAULT } });
+    check(&fixture.map, 8000, CORE, false);
+    check(&fixture.map, 8000, CORE * 3, true);
+}
+
+#[test]
+fn busy_node_within_its_share_is_no_reason_to_relieve_another() {
+    let map = default_cluster(3, 300).map;
+    let cpu = |slot| if map.slot(slot).primary == Some(FIRST_MEMBER) { 8 } else { 6 } * CORE / 1000;
+    let mut reported = reports(&map, &map.slots().map(|slot| (slot, cpu(slot))).collect());
+    reported.get_mut(&FIRST_MEMBER).unwrap().capacity = 4000;
+    let model = load_model(&map, &reported);
+    assert!(model.is_busy() && model.load_level_max() > 1100);
+    assert_eq!(model.causes().next(), None);
 }
 
 #[test]
@@ -341,14 +388,14 @@ fn pausing_the_balancer_cancels_pending_moves() {
     {
         fixture.run_with_stalled_syncs(&costs);
     }
-    let tuning = Tuning { is_enabled: false, ..Tuning::DEFAULT };
+    let tuning = Tuning { is_enabled: false, ..EAGER };
     fixture.apply(Command::SetBalancer { tuning });
     (0..2).for_each(|_| fixture.run_with_stalled_syncs(&costs));
     assert_eq!(fixture.map.balancing.decisions[0].outcome, Some(Outcome::Cancelled));
     assert_eq!(fixture.run_with_load(60, &costs), [], "the balancer is paused");
     let after: Vec<_> = fixture.map.slots().map(|slot| fixture.map.slot(slot).primary).collect();
     assert_eq!(before, after);
-    fixture.apply(Command::SetBalancer { tuning: Tuning::DEFAULT });
+    fixture.apply(Command::SetBalancer { tuning: EAGER });
     fixture.run_with_load(90, &costs);
     assert!(fixture.load_level_max(&costs) <= 1100, "{}", fixture.load_level_max(&costs));
 }
@@ -384,7 +431,7 @@ fn decision_respects_the_copy_budget() {
     fixture.settle(&[FIRST_MEMBER, member(2), member(3)]);
     let costs = skewed(3000, CORE, 4);
     for (copies_max, rate) in [(3, u64::MAX), (256, 400)] {
-        let tuning = Tuning { copies_max, rate, ..Tuning::DEFAULT };
+        let tuning = Tuning { copies_max, rate, ..EAGER };
         fixture.apply(Command::SetBalancer { tuning });
         let (decision, _) =
             load_model(&fixture.map, &reports(&fixture.map, &costs)).decide(Cause::Load, STAMP);

@@ -8,6 +8,7 @@ use ringhold_types::node::Weight;
 use super::*;
 use crate::codec::{Decode, Encode};
 use crate::map::backups::{BackupChange, Directory};
+use crate::map::balancing::Tuning;
 use crate::map::command::{Batch, Command};
 use crate::map::imports::{Import, Step};
 use crate::map::namespaces::Patch;
@@ -38,6 +39,7 @@ impl Map {
         self.version_4 = None;
         self.version_5 = None;
         self.version_6 = None;
+        self.balancing = Arc::default();
     }
 }
 
@@ -135,6 +137,24 @@ fn version_6_needs_every_member_and_includes_version_5() {
     apply(&mut map, Command::EnableVersion6);
     assert_eq!(map.feature_version(), 6);
     assert_eq!(start_with(&mut map, "b", |it| it.versions.max = 5), upgraded);
+}
+
+#[test]
+fn version_6_replaces_only_the_former_default_of_busy_and_only_once() {
+    let set_busy =
+        |busy_min| Command::SetBalancer { tuning: Tuning { busy_min, ..Tuning::DEFAULT } };
+    assert_eq!(pair().0.balancing.tuning, Tuning::DEFAULT);
+    for (stored, upgraded) in [(50, 500), (200, 200)] {
+        let (mut map, ..) = pair();
+        map.reset_version();
+        apply(&mut map, Command::EnableVersion5);
+        assert_eq!(map.balancing.tuning.busy_min, 50);
+        apply(&mut map, set_busy(stored));
+        apply(&mut map, Command::EnableVersion6);
+        assert_eq!(map.balancing.tuning.busy_min, upgraded);
+        apply(&mut map, set_busy(50));
+        assert!(!map.is_changed_by(1, &Command::EnableVersion6));
+    }
 }
 
 #[test]
