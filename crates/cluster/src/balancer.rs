@@ -9,8 +9,10 @@
 //!
 //! Three rules prevent oscillation: the balancer waits until moved slots have been measured on
 //! their new nodes, a moved slot stays in place for a cooldown period, and the level that starts
-//! balancing is higher than the level that stops it.
+//! balancing is higher than the level that stops it. Overrides end with their reason (`expiry`),
+//! and when the nodes change ([`crate::map::overrides`]).
 
+mod expiry;
 pub mod planner;
 pub mod report;
 
@@ -26,6 +28,7 @@ use crate::map::balancing::{Balancing, Cause, Decision, Level, Outcome, Strategy
 use crate::map::command::Command;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
+use expiry::Expiry;
 use planner::{DecisionStamp, LoadModel};
 use report::LoadReport;
 
@@ -65,6 +68,7 @@ pub(crate) struct Balancer {
     /// ones, and a move to a full node would evict its entries.
     requested_at: Option<Instant>,
     polled_at: Instant,
+    expiry: Expiry,
 }
 
 impl Balancer {
@@ -80,6 +84,7 @@ impl Balancer {
             above_since: None,
             requested_at: None,
             polled_at: now,
+            expiry: Expiry::default(),
         }
     }
 
@@ -128,14 +133,12 @@ impl Balancer {
             self.above_since = None;
             return;
         };
-        if let Some(last) = map.balancing.decisions.last().filter(|last| last.outcome.is_none()) {
-            // A leader elected after the decision has not seen nodes join or leave.
-            let has_gone = last.node_levels.iter().any(|it| map.data_member(it.node).is_none());
-            let outcome = match self.have_nodes_changed || has_gone {
-                true => Outcome::Disturbed,
-                false => Outcome::Measured { level: model.level_by(last.cause) },
-            };
-            out.push(Command::BalancerOutcome { number: last.number, outcome });
+        out.extend(self.measured_outcome(map, &model));
+        if let Some(kind) = self.expiry.poll(now, map, &model) {
+            if !is_current {
+                return self.request_reports(requested_at, map, requests);
+            }
+            return out.push(Command::EndOverrides { kind });
         }
         if !tuning.is_enabled || model.causes().next().is_none() {
             self.above_since = None;
@@ -153,8 +156,7 @@ impl Balancer {
             return;
         };
         if !is_current {
-            self.requested_at = Some(requested_at);
-            return requests.extend(self.unreported(requested_at, map));
+            return self.request_reports(requested_at, map, requests);
         }
         self.above_since = None;
         let stamp = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
@@ -173,6 +175,24 @@ impl Balancer {
             let decision = Box::new(decision);
             out.push(Command::BalancerRecord { decision, overrides, as_of: map.idx });
         }
+    }
+
+    /// Returns the command that records the outcome of the last decision, if it has none yet.
+    fn measured_outcome(&self, map: &Map, model: &LoadModel) -> Option<Command> {
+        let last = map.balancing.decisions.last().filter(|last| last.outcome.is_none())?;
+        // A leader elected after the decision has not seen nodes join or leave.
+        let has_gone = last.node_levels.iter().any(|it| map.data_member(it.node).is_none());
+        let outcome = match self.have_nodes_changed || has_gone {
+            true => Outcome::Disturbed,
+            false => Outcome::Measured { level: model.level_by(last.cause) },
+        };
+        Some(Command::BalancerOutcome { number: last.number, outcome })
+    }
+
+    /// Adds the members that have not reported since `since` to `requests`.
+    fn request_reports(&mut self, since: Instant, map: &Map, requests: &mut Vec<Member>) {
+        self.requested_at = Some(since);
+        requests.extend(self.unreported(since, map));
     }
 
     /// Returns whether any slot is out of place or has just moved. Abandons a stalled move.

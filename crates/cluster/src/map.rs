@@ -27,6 +27,7 @@ pub mod libraries;
 mod marks;
 pub mod namespaces;
 pub mod node;
+pub mod overrides;
 pub mod retention;
 pub mod sentinel;
 mod slot_owners;

@@ -8,6 +8,8 @@
 //! node gains little or nothing by giving up a slot, because it must then forward that slot's
 //! requests too. `LoadModel::cost` subtracts this forwarding cost from the cost of owning a slot.
 
+mod returns;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use crate::map::balancing::{
     Alternative, Balancing, Cause, DECISION_ITEMS_MAX, Decision, Level, LoadWeights, NodeLevels,
     Override, SlotMove, Strategy, Tuning,
 };
+use crate::map::overrides::OverrideKind;
 use crate::map::slot_set::SlotSet;
 
 /// Fixed-point value that represents the total load of the cluster.
@@ -116,8 +119,8 @@ pub struct LoadModel {
     /// Memory level from which data is moved off a node.
     memory_high: Level,
     tuning: Tuning,
-    /// Slots that have a placement override.
-    overridden: SlotSet,
+    /// Slots whose override says where their data is.
+    copied: SlotSet,
 }
 
 /// Remaining number of slots and bytes that a decision may copy.
@@ -239,8 +242,6 @@ impl LoadModel {
                 });
             }
         }
-        let mut overridden = SlotSet::default();
-        map.balancing.overrides.iter().for_each(|of| overridden.extend(&of.slots));
         Ok(Self {
             weights: nodes.iter().map(|node_load| node_load.weight).sum::<u64>().max(1),
             loads: nodes.iter().map(|node_load| node_load.load).sum::<u64>().max(1),
@@ -248,7 +249,7 @@ impl LoadModel {
             nodes,
             items,
             tuning,
-            overridden,
+            copied: map.overridden_slots(OverrideKind::Copies),
         })
     }
 
@@ -302,7 +303,7 @@ impl LoadModel {
         memory.into_iter().chain(self.is_uneven().then_some(Cause::Load))
     }
 
-    fn is_uneven(&self) -> bool {
+    pub(super) fn is_uneven(&self) -> bool {
         (0..self.nodes.len()).any(|idx| self.is_overloaded(idx))
     }
 
@@ -675,27 +676,22 @@ impl LoadModel {
         before.items.iter().zip(&self.items).filter(has_moved)
     }
 
-    /// Returns the placement overrides that carry out `moves`. Also clears the overrides of slots
-    /// that no longer receive requests.
+    /// Returns the placement overrides that carry out `moves`.
     fn overrides(&self, before: &Self, moves: &[SlotMove]) -> Vec<Override> {
         let mut overrides: BTreeMap<ArrayVec<NodeId, { REPLICAS_MAX as usize }>, SlotSet> =
             BTreeMap::new();
         let is_shifted = |slot: Slot| moves.iter().any(|slot_move| slot_move.slots.contains(slot));
-        let mut idle = self.overridden.clone();
         for (old, new) in before.items.iter().zip(&self.items) {
-            idle.remove(new.slot);
             if old.owners == new.owners || !is_shifted(new.slot) {
                 continue;
             }
-            let is_copied = new.owners.iter().any(|owner| !old.owners.contains(owner));
+            let is_copied = self.copied.contains(new.slot)
+                || new.owners.iter().any(|owner| !old.owners.contains(owner));
             // If only the primary changes, placement still chooses the backups.
             let named = if is_copied { new.owners.len() } else { 1 };
             let owners = new.owners.iter().take(named);
             let owners = owners.map(|&owner| self.nodes[owner].member.node).collect();
             overrides.entry(owners).or_default().insert(new.slot);
-        }
-        if !idle.is_empty() {
-            overrides.insert(ArrayVec::new(), idle);
         }
         overrides.into_iter().map(|(owners, slots)| Override { owners, slots }).collect()
     }

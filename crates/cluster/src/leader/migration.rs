@@ -108,8 +108,8 @@ impl MigrationPlan {
         })
     }
 
-    /// Runs placement again if the nodes or the settings have changed, and returns whether it did.
-    /// Call [`MigrationPlan::poll`] next, with the same map.
+    /// Runs placement again if the nodes or the settings have changed or overrides have ended, and
+    /// returns whether it did. Call [`MigrationPlan::poll`] next, with the same map.
     pub(super) fn update_targets(&mut self, map: &Map, eligible: Vec<Member>) -> bool {
         let owns_everything = |only: Member| {
             map.configs().all(|(config, _)| {
@@ -127,7 +127,8 @@ impl MigrationPlan {
         }
         let is_new = eligible != self.eligible
             || map.settings != self.placed.settings
-            || map.nodes != self.placed.nodes;
+            || map.nodes != self.placed.nodes
+            || map.ended_override_count(&self.map) > 0;
         if self.eligible.iter().any(|member| !eligible.contains(member)) {
             // Repairs must not wait for the pause after the previous plan's orders.
             self.emit_at = Instant(0);

@@ -45,7 +45,7 @@ impl TargetPlacement {
     }
 
     /// Returns the slots that are not on their target owners in `map`.
-    pub(super) fn moving(&self, map: &Map) -> SlotSet {
+    pub(crate) fn moving(&self, map: &Map) -> SlotSet {
         Slot::all().filter(|&slot| self.is_moving(map, slot)).collect()
     }
 

@@ -325,7 +325,7 @@ impl Balancing {
     /// Returns the overriding owners of `slot`, primary first, or an empty slice if placement
     /// decides.
     #[must_use]
-    pub(crate) fn owners_of(&self, slot: Slot) -> &[NodeId] {
+    pub fn owners_of(&self, slot: Slot) -> &[NodeId] {
         let entry = self.overrides.iter().find(|entry| entry.slots.contains(slot));
         entry.map_or(&[], |entry| &entry.owners)
     }

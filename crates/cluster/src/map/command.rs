@@ -32,6 +32,7 @@ use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::layout::{CrossSlotRule, LayoutChange};
 use crate::map::node::{NodeName, NodeRecord, NodeState, Registration};
+use crate::map::overrides::OverrideKind;
 use crate::map::slot_set::SlotSet;
 use crate::map::snapshots::SnapshotChange;
 use crate::map::{
@@ -229,6 +230,8 @@ pub enum Command {
     NoteEndedImport { namespace: NamespaceId, phase: Phase },
     /// Changes the state of the [write logs](super::write_logs), if version 6 is enabled.
     WriteLog { by: Member, change: LogChange },
+    /// Ends the balancer's [overrides](super::overrides) of one kind, if version 6 is enabled.
+    EndOverrides { kind: OverrideKind },
 }
 
 encoded_enum!(Command, "command" {
@@ -278,6 +281,7 @@ encoded_enum!(Command, "command" {
     44 => SetFlags { by, flags },
     45 => NoteEndedImport { namespace, phase },
     46 => WriteLog { by, change },
+    47 => EndOverrides { kind },
 });
 
 impl Command {
@@ -289,6 +293,7 @@ impl Command {
             Self::EnableVersion6
             | Self::SetFlags { .. }
             | Self::NoteEndedImport { .. }
+            | Self::EndOverrides { .. }
             | Self::WriteLog { .. } => 6,
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }
@@ -373,6 +378,7 @@ impl Command {
             | Self::SetMemory { .. }
             | Self::SetBalancer { .. }
             | Self::BalancerRecord { .. }
+            | Self::EndOverrides { .. }
             | Self::BalancerOutcome { .. } => None,
         }
     }
@@ -389,9 +395,11 @@ impl Map {
     pub fn apply(&mut self, idx: MapIdx, term: u64, commands: &[Command]) {
         assert!(idx > self.idx, "log entries must be applied in order");
         self.idx = idx;
+        let nodes = Arc::clone(&self.nodes);
         for command in commands {
             self.apply_one(term, command);
         }
+        self.settle_overrides(&nodes);
         self.settle_claims();
         self.settle_retentions();
         self.settle_marks();
@@ -589,6 +597,7 @@ impl Map {
                 }
                 Arc::make_mut(&mut self.balancing).record_outcome(*number, *outcome);
             }
+            Command::EndOverrides { kind } => self.end_overrides(*kind),
             Command::SetZone { node, zone } => {
                 if zone.len() <= ZONE_LEN_MAX {
                     self.set_zone(*node, zone);

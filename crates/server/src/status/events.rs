@@ -161,6 +161,10 @@ fn batch(before: &Map, map: &Map, failed: &mut BTreeSet<NodeId>) -> String {
         tracing::info!("the cluster settings changed to {settings}");
         write(&mut text, "settings", &settings);
     }
+    let ended_count = map.ended_override_count(before);
+    if ended_count > 0 {
+        tracing::info!("the balancer's moves of {ended_count} slots have ended");
+    }
     for decision in &map.balancing.decisions {
         if !before.balancing.decisions.contains(decision) {
             let data = decision_body(map, decision);

@@ -1,5 +1,7 @@
 //! Tests of the balancer: it moves load off busy nodes, converges, and records its reasons.
 
+mod expiry;
+
 use std::collections::BTreeMap;
 
 use ringhold_types::id::NamespaceId;
@@ -226,7 +228,13 @@ fn home_of_a_rule_stays_on_its_busy_node() {
         decision.moves.iter().any(|it| it.slots.contains(home))
     };
     assert!(moves_home(&fixture.map));
+    pin_a_prefix(&mut fixture);
+    assert!(!moves_home(&fixture.map));
+}
 
+/// Gives the default namespace of three nodes a rule, and thereby a home.
+fn pin_a_prefix(fixture: &mut Fixture) {
+    let namespace = NamespaceId::DEFAULT;
     let pinned = [Rule::starting_with(b"q")].into_iter().collect();
     let preferences = Box::new(Preferences { pinned, ..Preferences::default() });
     let begin = ColocationChange::Begin { as_of: MapIdx(u64::MAX), slot_count: SLOTS };
@@ -238,7 +246,6 @@ fn home_of_a_rule_stays_on_its_busy_node() {
         let change = ColocationChange::Vote { by, phase_id, version: 0 };
         fixture.apply(Command::Colocate { namespace, change });
     }
-    assert!(!moves_home(&fixture.map));
 }
 
 #[test]
@@ -684,8 +691,10 @@ fn new_leader_continues_from_earlier_decisions() {
 }
 
 #[test]
-fn overrides_survive_membership_changes() {
+fn overrides_survive_membership_changes_before_version_6() {
     let mut fixture = cluster(3, 1000);
+    fixture.map.reset_version();
+    fixture.apply(Command::EnableVersion5);
     let costs = skewed(1000, CORE, 3);
     fixture.run_with_load(60, &costs);
     let placed = fixture.map.balancing.overrides.clone();

@@ -33,7 +33,7 @@ fn start_with(map: &mut Map, name: &str, change: impl FnOnce(&mut Registration))
 
 impl Map {
     /// Returns to feature version 1, at which earlier releases have started their logs.
-    pub(in crate::map) fn reset_version(&mut self) {
+    pub(crate) fn reset_version(&mut self) {
         self.layouts = None;
         self.version_3 = None;
         self.version_4 = None;

@@ -208,7 +208,7 @@ async fn explain_state(state: &State, map: &Map, assessment: &Assessment) -> Str
     } else if !assessment.is_due && !assessment.model.is_busy() {
         "No node is busy enough to need load balancing.".to_owned()
     } else if !assessment.is_due {
-        format!("Slots are moved when a node reaches {from:.2} times its share.")
+        format!("Slots are moved when a busy node reaches {from:.2} times its share.")
     } else if assessment.decision.chosen.strategy == Strategy::Nothing {
         let key = match assessment.decision.heaviest {
             Some(slot) => hottest_key(state, slot).await,
@@ -271,11 +271,12 @@ pub(crate) async fn why(call: Call<'_>) -> Result<Reply, Problem> {
         map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
     let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
     let primary = primary.map(|record| record.name.to_string());
-    // A decision explains the placement only while its target holds the slot. The move of the
-    // latest one may not have finished.
+    // A decision explains the placement only while its target holds the slot and the move has not
+    // ended. The move of the latest one may not have finished.
     let is_in_effect = |it: &&&Decision| {
         let to = it.moves.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
         map.slot(slot).isr.iter().any(|member| Some(member.node) == to)
+            && !map.balancing.owners_of(slot).is_empty()
     };
     let last = about.iter().rfind(is_in_effect);
     let moved =
