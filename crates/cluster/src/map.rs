@@ -28,6 +28,7 @@ mod marks;
 pub mod namespaces;
 pub mod node;
 pub mod overrides;
+pub mod reserves;
 pub mod retention;
 pub mod sentinel;
 mod slot_owners;

@@ -13,6 +13,7 @@ use ringhold_cluster::map::write_logs::{LogChange, LogStatus};
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_shard::write_log::{Brake, LogState, Scope};
+use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::telemetry::lock;
@@ -62,6 +63,8 @@ pub(crate) struct Progress {
     /// Whether the last write was slow or had failed before.
     pub(crate) is_lagging: bool,
     pub(crate) error: Option<String>,
+    /// The newest map that a shard may have applied.
+    pub(crate) map_idx: MapIdx,
     stalled_since: Option<Instant>,
     is_left_behind: bool,
     sent: Option<(LogChange, Instant)>,
@@ -145,6 +148,11 @@ impl LogProgress {
             || is_current && progress.is_whole && progress.safe >= point
     }
 
+    /// Notes a map before any shard gets it.
+    pub(crate) fn announce(&self, map: &Map) {
+        self.lock().map_idx = map.idx;
+    }
+
     /// Follows a map that the shards have applied.
     pub(crate) fn follow(&self, map: &Map) {
         let point = map.wanted_sync_point().max(map.stable_sync_point());
@@ -185,7 +193,7 @@ impl LogProgress {
             Brake::Off
         } else if has_failed && !cover.has_all {
             Brake::Refuse
-        } else if is_stuck || progress.has_lost_records {
+        } else if is_stuck || progress.has_lost_records || relies_on_reserve(view) {
             Brake::Wait
         } else {
             Brake::OnBacklog
@@ -194,10 +202,13 @@ impl LogProgress {
 
         let status = progress.status(view);
         let wanted = progress.wanted.max(view.map.wanted_sync_point());
-        if record.is_some_and(|it| it.status == status && it.confirmed >= wanted) {
+        let change = if view.map.reserves().iter().any(|it| it.member == view.me) {
+            LogChange::Release { as_of: view.map.idx }
+        } else if record.is_some_and(|it| it.status == status && it.confirmed >= wanted) {
             return None;
-        }
-        let change = LogChange::Report { status, synced: progress.synced, wanted: progress.wanted };
+        } else {
+            LogChange::Report { status, synced: progress.synced, wanted: progress.wanted }
+        };
         let is_repeated =
             |(sent, at): (LogChange, Instant)| sent == change && now.since(at) < RESEND_INTERVAL;
         if progress.sent.is_some_and(is_repeated) {
@@ -206,6 +217,12 @@ impl LogProgress {
         progress.sent = Some((change, now));
         Some(Command::WriteLog { by: view.me, change })
     }
+}
+
+/// Returns whether this member serves a slot that a crash would return to the state of a reserve.
+fn relies_on_reserve(View { map, me, .. }: &View) -> bool {
+    let mut slots = map.reserves().iter().flat_map(|reserve| reserve.slots.iter());
+    slots.any(|slot| map.slot(slot).primary == Some(*me))
 }
 
 impl Progress {

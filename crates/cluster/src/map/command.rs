@@ -394,12 +394,14 @@ impl Map {
     /// If `idx` is not greater than the map's index. Each entry is applied once.
     pub fn apply(&mut self, idx: MapIdx, term: u64, commands: &[Command]) {
         assert!(idx > self.idx, "log entries must be applied in order");
+        let before = self.may_need_reserves().then(|| self.clone());
         self.idx = idx;
         let nodes = Arc::clone(&self.nodes);
         for command in commands {
             self.apply_one(term, command);
         }
         self.settle_overrides(&nodes);
+        before.iter().for_each(|before| self.settle_reserves(before));
         self.settle_claims();
         self.settle_retentions();
         self.settle_marks();

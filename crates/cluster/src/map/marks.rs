@@ -56,7 +56,8 @@ impl Map {
         let may_load = |member: &Member| {
             self.has_version_5()
                 && self.saves_snapshots(member.node)
-                && self.configs().any(|(config, _)| config.isr.contains(member))
+                && (self.configs().any(|(config, _)| config.isr.contains(member))
+                    || self.reserves().iter().any(|it| it.member == *member))
         };
         let protected = marks.protected.iter().filter(|it| self.is_alive(**it) || may_load(it));
         let slow = marks.slow.iter().copied().filter(|it| self.is_alive(*it)).collect();

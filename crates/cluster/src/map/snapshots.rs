@@ -82,7 +82,7 @@ impl Map {
     /// files may be better.
     #[must_use]
     pub fn next_snapshot_of(&self, config: &SlotConfig) -> Option<Member> {
-        if !self.is_lost(config) {
+        if !self.is_lost(config) || self.awaits_reserve(config) {
             return None;
         }
         let rank_of = |member: &Member| {

@@ -10,8 +10,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringhold_types::id::Member;
+use ringhold_types::id::{MapIdx, Member};
 
+use super::reserves::Reserve;
 use super::{Map, SlotConfig};
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::mutants::{Rule, without};
@@ -76,11 +77,14 @@ pub enum LogChange {
     Want { point: u64 },
     /// Lets the other replicas go first, because of what the predecessor `saved` has left.
     Defer { saved: Member, finding: Finding },
+    /// Ends the member's time as a [reserve](super::reserves) in the maps up to `as_of`.
+    Release { as_of: MapIdx },
 }
 encoded_enum!(LogChange, "log change" {
     1 => Report { status, synced, wanted },
     2 => Want { point },
     3 => Defer { saved, finding },
+    4 => Release { as_of },
 });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,8 +93,9 @@ pub(super) struct WriteLogs {
     stable: u64,
     /// The live members that log, and the dead ones that an in-sync set still lists.
     records: BTreeMap<Member, LogRecord>,
+    pub(super) reserves: Vec<Reserve>,
 }
-encoded_struct!(WriteLogs { wanted, stable, records });
+encoded_struct!(WriteLogs { wanted, stable, records, reserves });
 
 impl Map {
     /// Returns the record of `member`, or `None` if it has reported no write log.
@@ -163,6 +168,9 @@ impl Map {
                 record.finding = record.finding.max(finding);
             }
             LogChange::Defer { .. } => {}
+            LogChange::Release { as_of } => {
+                logs.reserves.retain(|it| it.member != by || it.since > as_of);
+            }
         }
     }
 
@@ -191,10 +199,16 @@ impl Map {
         records.for_each(|record| record.synced = record.confirmed);
     }
 
+    /// Returns whether a change of the map can begin or end a reserve.
+    pub(super) fn may_need_reserves(&self) -> bool {
+        let mut members = self.version_6.iter().flat_map(|it| it.write_logs.records.keys());
+        !self.reserves().is_empty() || members.any(|member| self.lacks_whole_log(*member))
+    }
+
     /// Removes the records of the logs that no slot can return from.
     pub(super) fn settle_write_logs(&mut self) {
         let members = self.version_6.iter().flat_map(|it| it.write_logs.records.keys().copied());
-        let obsolete = members.filter(|it| !self.is_alive(*it) && self.holds_no_slots(*it));
+        let obsolete = members.filter(|it| !self.is_alive(*it) && !self.needs_files_of(*it));
         for member in Vec::from_iter(obsolete) {
             self.write_logs_mut().and_then(|logs| logs.records.remove(&member));
         }

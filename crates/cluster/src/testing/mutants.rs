@@ -184,6 +184,8 @@ rules! {
     LogSync,
     /// A lost slot returns from the most complete write log.
     LogRank,
+    /// A slot can return from the log of a member that has left it to members without a whole log.
+    LogReserve,
     /// A replay ends before the transactions that another node's log may lack.
     LogCut,
     /// A command that relies on the replicas waits until their write logs have caught up.

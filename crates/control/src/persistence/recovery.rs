@@ -155,7 +155,7 @@ pub(super) fn open(paths: &[PathBuf]) -> Result<Vec<BufReader<File>>, ReplayErro
 pub(super) fn remove_interrupted(dir: &SnapshotDir, View { map, me, .. }: &View, saved: Member) {
     for incarnation in (saved.incarnation.0 + 1..me.incarnation.0).map(Incarnation) {
         let member = Member { node: me.node, incarnation };
-        if map.holds_no_slots(member)
+        if !map.needs_files_of(member)
             && let Err(error) = LogFiles::new(dir, map, member).remove()
         {
             warn!("cannot remove the write log of an interrupted recovery: {error}");

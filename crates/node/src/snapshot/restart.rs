@@ -116,7 +116,11 @@ impl WarmRestart {
         let Some(saved) = configs().filter_map(|it| map.next_snapshot_of(it)).find(is_predecessor)
         else {
             let is_listed = configs().any(|config| config.isr.iter().any(is_predecessor));
-            return if is_listed { RestartStep::Wait } else { self.poll_retained(map, *me, clock) };
+            let is_reserve = map.reserves().iter().any(|it| is_predecessor(&it.member));
+            if is_listed || is_reserve && map.retention_to_load(*me).is_none() {
+                return RestartStep::Wait;
+            }
+            return self.poll_retained(map, *me, clock);
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
         let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();

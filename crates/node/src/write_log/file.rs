@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_types::id::{Generation, Member};
+use ringhold_types::id::{Generation, MapIdx, Member};
 use twox_hash::XxHash3_64;
 
 use crate::snapshot::file::SavedNamespace;
@@ -68,8 +68,10 @@ pub struct Mark {
     /// The time on the clock that the deadlines refer to, and the wall time at the same moment.
     pub clock_us: u64,
     pub wall_ms: u64,
+    /// No record so far is the result of a later map.
+    pub map_idx: MapIdx,
 }
-encoded_struct!(Mark { point, has_transactions, waived, clock_us, wall_ms });
+encoded_struct!(Mark { point, has_transactions, waived, clock_us, wall_ms, map_idx });
 
 /// One block of a file.
 #[derive(Debug)]

@@ -286,7 +286,8 @@ impl LogWriter {
         }
         let clock_us = ctx.now.unix_micros;
         let wall_ms = ctx.node.clock.wall(ctx.now).unix().0;
-        let last = Mark { point, has_transactions: false, waived, clock_us, wall_ms };
+        let map_idx = ctx.node.write_log.lock().map_idx;
+        let last = Mark { point, has_transactions: false, waived, clock_us, wall_ms, map_idx };
         self.encode(sections, generations, last);
         self.flush = Flush { point, backlog_len, waived };
         let parts = mem::take(&mut self.file.encoder.parts);

@@ -85,6 +85,7 @@ pub(crate) fn number_of(ticket: u32, next: u64) -> u64 {
 
 /// A forwarded request, or one part of it.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Part {
     /// The encoded request frame, without a sequence.
     pub(super) frame: Vec<u8>,

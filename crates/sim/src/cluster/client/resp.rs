@@ -199,7 +199,9 @@ pub(super) fn parse_reply(
 /// Classifies an error reply by its code.
 fn classify_error(text: &str) -> ParsedReply {
     match text.split(' ').next().map(|code| code.trim_end_matches(ALONE_SUFFIX)) {
-        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "IDREFUSED") => ParsedReply::NotServed,
+        Some("TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "IDREFUSED" | "MISCONF") => {
+            ParsedReply::NotServed
+        }
         // The transaction was rolled back, so the checker must find none of its writes.
         Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
         Some("INDOUBT") => ParsedReply::InDoubt,

@@ -126,3 +126,34 @@ fn damaged_files_go_last_and_outlast_missing_ones() {
     apply(&mut map, Command::Snapshot { by, change });
     assert_eq!(next_files(&map), Some(a));
 }
+
+/// Returns a backup that is the reserve of a primary whose log is behind.
+fn with_reserve() -> (Map, Member, Member) {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Behind, 1);
+    apply(&mut map, Command::DeclareDead { member: b, term: None });
+    let batch = all(&map);
+    apply(&mut map, Command::RemoveReplica { batch, by: a, victim: b, is_planned: false });
+    assert!(map.holds_no_slots(b) && map.needs_files_of(b));
+    (map, a, b)
+}
+
+#[test]
+fn lost_slot_returns_from_the_member_that_has_left_it_with_the_last_whole_log() {
+    let (mut map, a, b) = with_reserve();
+    return_with_log(&mut map, "a", a);
+    assert_eq!(next_files(&map), None, "the whole log is awaited");
+    let by = return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(b));
+
+    let change = SnapshotChange::Forfeit { batch: all(&map), saved: b };
+    apply(&mut map, Command::Snapshot { by, change });
+    assert_eq!((next_files(&map), map.reserves()), (Some(a), &[][..]));
+}
+
+#[test]
+fn reserve_ends_once_the_primary_has_a_whole_log() {
+    let (mut map, a, b) = with_reserve();
+    report(&mut map, a, LogStatus::Current, 2);
+    assert!(!map.needs_files_of(b) && map.write_log(b).is_none());
+}

@@ -1,0 +1,122 @@
+//! Keeps track of the last write log of slots whose other replicas have none.
+//!
+//! When a rack loses power, one node can fail first and leave the in-sync sets. If the remaining
+//! replica has a full disk, only the log of the first has the slot. That member stays its *reserve*
+//! until an in-sync member has a whole log. The slot takes no writes meanwhile, so the reserve can
+//! return to the in-sync set if the slot is lost.
+//!
+//! A member that learns of its removal drops the slot, and releases it. Its log then shows that it
+//! has seen that map, in case it crashes before the release.
+
+use std::collections::BTreeMap;
+
+use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
+
+use super::slot_set::SlotSet;
+use super::write_logs::LogStatus;
+use super::{Map, SlotConfig};
+use crate::codec::encoded_struct;
+use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
+
+/// The slots that a member has left at one time, and that no other member has logged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reserve {
+    pub member: Member,
+    /// The first map in which it is out of sync.
+    pub since: MapIdx,
+    pub slots: SlotSet,
+}
+encoded_struct!(Reserve { member, since, slots });
+
+impl Map {
+    /// Returns the members whose logs stand in for those of the in-sync members.
+    #[must_use]
+    pub fn reserves(&self) -> &[Reserve] {
+        self.version_6.as_ref().map_or(&[], |it| &it.write_logs.reserves)
+    }
+
+    /// Returns whether some slot may yet be loaded from the files of `member`.
+    #[must_use]
+    pub fn needs_files_of(&self, member: Member) -> bool {
+        self.reserves().iter().any(|it| it.member == member) || !self.holds_no_slots(member)
+    }
+
+    /// Returns whether a lost slot must wait until its reserve has released it, or is dead.
+    pub(super) fn awaits_reserve(&self, config: &SlotConfig) -> bool {
+        self.reserves().iter().any(|it| self.is_alive(it.member)) && self.is_unlogged(config)
+    }
+
+    pub(super) fn lacks_whole_log(&self, member: Member) -> bool {
+        self.write_log(member).is_some_and(|record| record.status >= LogStatus::Starting)
+    }
+
+    fn is_unlogged(&self, config: &SlotConfig) -> bool {
+        config.isr.iter().all(|member| self.lacks_whole_log(*member))
+    }
+
+    /// Follows the changes of the in-sync sets since the map `before`.
+    pub(super) fn settle_reserves(&mut self, before: &Self) {
+        let mut reserves = self.reserves().to_vec();
+        if !without(Rule::LogReserve) {
+            reserves.extend(self.new_reserves(before));
+        }
+        for Reserve { member, slots, .. } in &mut reserves {
+            let is_needed = |slot: &Slot| {
+                let config = self.slot(*slot);
+                if config.generation != before.slot(*slot).generation {
+                    false
+                } else if config.isr.contains(member) {
+                    self.is_lost(config)
+                } else {
+                    let old = before.slot(*slot);
+                    let has_forfeited = old.isr.contains(member) && before.is_lost(old);
+                    self.is_unlogged(config) && !has_forfeited
+                }
+            };
+            *slots = slots.iter().filter(is_needed).collect();
+        }
+        reserves.retain(|it| !it.slots.is_empty() && self.node(it.member.node).is_some());
+        reserves.iter().for_each(|reserve| self.recall_reserve(reserve));
+        if reserves != self.reserves()
+            && let Some(state) = self.version_6_mut()
+        {
+            state.write_logs.reserves = reserves;
+        }
+    }
+
+    fn new_reserves(&self, before: &Self) -> impl Iterator<Item = Reserve> + use<> {
+        let mut left = BTreeMap::<Member, SlotSet>::new();
+        for slot in self.changed_since(before) {
+            let (old, new) = (before.slot(slot), self.slot(slot));
+            if before.is_lost(old) || !self.is_unlogged(new) {
+                continue;
+            }
+            let is_logging =
+                |it: &&Member| self.write_log(**it).is_some() && !self.lacks_whole_log(**it);
+            for &member in old.isr.iter().filter(is_logging) {
+                left.entry(member).or_default().insert(slot);
+            }
+        }
+        let since = self.idx;
+        left.into_iter().map(move |(member, slots)| Reserve { member, since, slots })
+    }
+
+    /// Returns a dead member to the in-sync sets of its lost slots.
+    fn recall_reserve(&mut self, Reserve { member, slots, .. }: &Reserve) {
+        if self.is_alive(*member) {
+            return;
+        }
+        let is_due = |slot: &Slot| {
+            let config = self.slot(*slot);
+            self.is_lost(config) && !config.isr.contains(member)
+        };
+        self.change_slots(&slots.iter().filter(is_due).collect(), self.idx, |config, _| {
+            mark("log.reserve");
+            // Its successor may be one of the targets, and could then load nothing.
+            config.transfer_targets.clear();
+            config.isr.try_push(*member).is_ok()
+        });
+    }
+}
