@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use promises::Promises;
+use ringhold_cluster::map::write_logs::{LogRecord, LogStatus};
 use ringhold_shard::write_log::Scope;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -20,7 +21,7 @@ use super::ledger::{Ledger, Stage};
 use super::plan::{Plan, one_of};
 use crate::check::Anomaly;
 use crate::cluster::faults::random_index;
-use crate::cluster::{Cluster, KEYS_MAX, Variant};
+use crate::cluster::{Cluster, KEYS_MAX, Variant, newest_map};
 use crate::coverage::{Minimum, minimum};
 use crate::faults::KindSet;
 use crate::history::Key;
@@ -117,6 +118,7 @@ impl Power {
         let victim = hosts[random_index(prng, hosts.len())];
         let promises = &mut *self.promises.borrow_mut();
         let mut script = Script::new();
+        promises.second_disk_fault_at = None;
         let (event, is_clean) = match prng.below(8) {
             0..=2 => {
                 crash(&hosts, 0, 0, prng, &mut script);
@@ -143,6 +145,7 @@ impl Power {
                 let fault = one_of(prng, &[Action::FillDisk(victim), Action::SlowDisk(victim)]);
                 let fault_ms = one_of(prng, &[700, 2500, 6000]);
                 let crash_ms = prng.below(fault_ms + 1500);
+                promises.second_disk_fault_at = has_bad_log(world).then(|| world.now());
                 script.extend([(0, fault), (fault_ms, Action::RepairDisk(victim))]);
                 crash(&hosts, crash_ms, 0, prng, &mut script);
                 ("power.bad-disk", false)
@@ -153,6 +156,12 @@ impl Power {
         world.note(|| format!("{event}: {script:?}"));
         script
     }
+}
+
+fn has_bad_log(world: &World) -> bool {
+    let is_bad = |record: LogRecord| record.status != LogStatus::Current;
+    newest_map(world)
+        .is_some_and(|map| map.members().filter_map(|it| map.write_log(it)).any(is_bad))
 }
 
 /// Ends `hosts` within `spread_ms` from `at_ms` on. Returns the time by which all have started.

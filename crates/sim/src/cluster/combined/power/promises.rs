@@ -83,6 +83,9 @@ pub(super) struct Promises {
     crashes: Vec<(Moment, Duration)>,
     /// Whether the current scenario has no fault but the crash of all nodes at once.
     pub(super) is_clean: bool,
+    /// When the current scenario has broken a disk while another had yet to recover. Writes then
+    /// wait for a log, and those just before that never reach one, however late the crash is.
+    pub(super) second_disk_fault_at: Option<Moment>,
     pub(super) may_split_transactions: bool,
     /// Whether entries with a TTL are logged too.
     pub(super) logs_expiring: bool,
@@ -90,7 +93,9 @@ pub(super) struct Promises {
 
 impl Promises {
     pub(super) fn note_crash(&mut self, now: Moment) {
-        self.crashes.push((now, if self.is_clean { LOSS_TIME } else { LOSS_TIME_AFTER_FAULT }));
+        let loss_time = if self.is_clean { LOSS_TIME } else { LOSS_TIME_AFTER_FAULT };
+        let unlogged_time = self.second_disk_fault_at.map(|at| Duration::from_nanos(now.0 - at.0));
+        self.crashes.push((now, loss_time.max(unlogged_time.unwrap_or_default() + LOSS_TIME)));
     }
 
     pub(super) fn crash_count(&self) -> usize {
