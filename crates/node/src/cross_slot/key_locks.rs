@@ -83,7 +83,13 @@ pub(crate) fn must_wait(
             if contention == Contention::Wait || contention == Contention::Yield && may_wait {
                 must_wait = true;
                 shard.await_locks(slot, &locks, rank, now.instant);
-            } else {
+            }
+        });
+    }
+    // This wakes the waiters. If the request were one of them, it would wake itself forever.
+    for &slot in scope.slots().iter().filter(|_| !must_wait) {
+        access.write(slot, |shard, _| {
+            if shard.has_locks(slot) {
                 shard.end_wait(slot, &locks, rank);
             }
         });
