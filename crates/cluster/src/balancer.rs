@@ -28,7 +28,7 @@ use crate::map::balancing::{Balancing, Cause, Decision, Level, Outcome, Strategy
 use crate::map::command::Command;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
-use expiry::Expiry;
+use expiry::{Expiry, FindMoves};
 use planner::{DecisionStamp, LoadModel};
 use report::LoadReport;
 
@@ -74,7 +74,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     /// Creates the balancer of a leader elected at `now`, with no load reports yet.
     #[must_use]
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant, find_moves: FindMoves) -> Self {
         Self {
             reports: BTreeMap::new(),
             map: Map::unknown(),
@@ -84,7 +84,7 @@ impl Balancer {
             above_since: None,
             requested_at: None,
             polled_at: now,
-            expiry: Expiry::default(),
+            expiry: Expiry::new(find_moves),
         }
     }
 

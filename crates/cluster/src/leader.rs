@@ -137,7 +137,7 @@ impl Leader {
             room: Room::default(),
             slow: SlowMembers::new(own),
             snapshot_wait: SnapshotWait::new(rebuild_delay),
-            balancer: Balancer::new(now),
+            balancer: Balancer::new(now, target::moves_toward),
             exited: BTreeSet::new(),
             proven_exits: BTreeSet::new(),
             polled_at: None,

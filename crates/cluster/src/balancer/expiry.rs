@@ -15,7 +15,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::planner::LoadModel;
-use crate::leader::target::TargetPlacement;
 use crate::map::Map;
 use crate::map::balancing::Balancing;
 use crate::map::overrides::OverrideKind;
@@ -26,9 +25,14 @@ const WAIT_COOLDOWNS_MIN: u64 = 10;
 /// The longest period at which a load counts as recurring: a week and a day.
 const PERIOD_MS_MAX: u64 = 8 * 86_400_000;
 
+/// Runs placement for a map without some overrides. Returns the slots that would move in the
+/// second map, with their new owners.
+pub(crate) type FindMoves = fn(&Map, &Map) -> Vec<(Slot, Vec<Member>)>;
+
 /// One metadata leader's checks of the overrides.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Expiry {
+    find_moves: FindMoves,
     /// The settled map at the last poll.
     map: Option<Map>,
     /// For each kind, the slots that would move in `map` if it ended, with their new owners.
@@ -40,6 +44,11 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
+    pub(super) fn new(find_moves: FindMoves) -> Self {
+        let (returns, unneeded) = (BTreeMap::new(), BTreeMap::new());
+        Self { find_moves, map: None, returns, unneeded, shares: None }
+    }
+
     /// Returns a kind of overrides that should end now. `map` must be settled.
     pub(super) fn poll(
         &mut self,
@@ -102,8 +111,7 @@ impl Expiry {
         self.returns.entry(kind).or_insert_with(|| {
             let mut ended = map.clone();
             ended.end_overrides(kind);
-            let target = TargetPlacement::of(&ended);
-            target.moving(map).iter().map(|slot| (slot, target.owners(slot).to_vec())).collect()
+            (self.find_moves)(&ended, map)
         })
     }
 }

@@ -59,6 +59,12 @@ impl TargetPlacement {
     }
 }
 
+/// Returns the slots of `map` that would move to the target of `changed`, with their new owners.
+pub(super) fn moves_toward(changed: &Map, map: &Map) -> Vec<(Slot, Vec<Member>)> {
+    let target = TargetPlacement::of(changed);
+    target.moving(map).iter().map(|slot| (slot, target.owners(slot).to_vec())).collect()
+}
+
 /// Tracks the slots that are still migrating, for a caller that waits for completion.
 #[derive(Clone, Debug)]
 pub struct Progress {
