@@ -5,8 +5,8 @@
 //! until an in-sync member has a whole log. The slot takes no writes meanwhile, so the reserve can
 //! return to the in-sync set if the slot is lost.
 //!
-//! A member that learns of its removal drops the slot, and releases it. Its log then shows that it
-//! has seen that map, in case it crashes before the release.
+//! A member that learns of its removal releases the slot, because a transfer may then replace any
+//! part of it. Its log shows that it has seen that map, in case it crashes before the release.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,9 @@ impl Map {
         self.write_log(member).is_some_and(|record| record.status >= LogStatus::Starting)
     }
 
-    fn is_unlogged(&self, config: &SlotConfig) -> bool {
+    /// Returns whether a crash of the in-sync members would find no whole log of a slot.
+    #[must_use]
+    pub fn is_unlogged(&self, config: &SlotConfig) -> bool {
         config.isr.iter().all(|member| self.lacks_whole_log(*member))
     }
 

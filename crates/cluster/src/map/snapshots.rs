@@ -77,9 +77,9 @@ impl Map {
     }
 
     /// Returns the member whose files of a lost slot are tried next, among those whose node has
-    /// restarted. Snapshots go before write logs, and damaged files go last. Among equals the primary
-    /// goes first, which keeps the slots balanced. All but a snapshot wait for an absent node whose
-    /// files may be better.
+    /// restarted. Snapshots go before write logs, and damaged files go last. Among equals the
+    /// primary goes first, which keeps the slots balanced. All but a snapshot wait for an absent
+    /// node whose files may be better.
     #[must_use]
     pub fn next_snapshot_of(&self, config: &SlotConfig) -> Option<Member> {
         if !self.is_lost(config) || self.awaits_reserve(config) {

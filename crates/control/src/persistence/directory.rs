@@ -113,7 +113,8 @@ impl SnapshotDir {
             let extension = path.extension().unwrap_or_default();
             if extension == COMPLETE_LOG && !name.starts_with(&prefix) {
                 warn!(
-                    "ignoring {}, which is not a write log of this node in this cluster: delete it",
+                    "ignoring {}, which is not a write log of this node in this cluster: load it with \
+                     `ringhold restore`, or delete it",
                     path.display()
                 );
             }

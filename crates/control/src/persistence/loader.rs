@@ -114,7 +114,7 @@ impl Task {
                     remove_interrupted(dir, &view, request.saved);
                     if request.purpose == Purpose::Restore
                         && !path.exists()
-                        && !log.for_replay().is_empty()
+                        && (!log.for_replay().is_empty() || request.has_missed_writes(&view.map))
                     {
                         self.replay(&log, &request, &view.map);
                         continue;
@@ -131,7 +131,12 @@ impl Task {
                     for id in self.spanned.iter().filter(|_| !self.shared.shards.is_routed()) {
                         self.shared.node.layouts().note_spanned(*id);
                     }
-                    let view = self.await_resync(view);
+                    let (view, has_lost_slots) = self.await_other_copies(view);
+                    if self.is_canceled() {
+                        return;
+                    } else if has_lost_slots {
+                        self.incomplete.extend(dir.saved_files());
+                    }
                     if let Err(error) = dir.remove_obsolete(&view, &self.incomplete) {
                         warn!("cannot remove an obsolete file from --snapshot-dir: {error}");
                     }
@@ -144,14 +149,22 @@ impl Task {
         }
     }
 
-    /// Returns the view at the end of the node's resync. If a source fails before that, the
-    /// snapshot has the last copy of its slots.
-    fn await_resync(&self, mut view: Arc<View>) -> Arc<View> {
-        while view.map.retentions().contains_key(&view.me.node) && !self.is_canceled() {
+    /// Waits until the old files cannot be the last copy of a slot: the node's resync has ended,
+    /// and every slot has a whole log. Returns the view, and whether a slot without one was lost.
+    fn await_other_copies(&self, mut view: Arc<View>) -> (Arc<View>, bool) {
+        let mut has_lost_slots = false;
+        while !self.is_canceled() {
+            let map = &view.map;
+            let configs = map.configs().map(|(config, _)| config);
+            let unlogged = Vec::from_iter(configs.filter(|config| map.is_unlogged(config)));
+            has_lost_slots |= unlogged.iter().any(|config| map.is_lost(config));
+            if unlogged.is_empty() && !map.retentions().contains_key(&view.me.node) {
+                break;
+            }
             std::thread::park_timeout(POLL_PERIOD);
             view = self.shared.status.view().unwrap_or(view);
         }
-        view
+        (view, has_lost_slots)
     }
 
     fn is_canceled(&self) -> bool {

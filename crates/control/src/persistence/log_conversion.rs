@@ -7,8 +7,9 @@ use std::path::Path;
 use ringhold_host::clock::Clock;
 use ringhold_host::memory::machine::machine_memory;
 use ringhold_node::write_log::convert::Conversion;
+use ringhold_node::write_log::file::LogError;
 use ringhold_node::write_log::outline::Outline;
-use ringhold_node::write_log::replay::ReplayError;
+use ringhold_node::write_log::replay::{OnLoss, ReplayError};
 use ringhold_store::budget::{ConfigError, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -22,6 +23,8 @@ use super::recovery::open;
 pub enum ConversionError {
     #[error("it continues the log whose name ends in .writes: restore that file, which reads both")]
     Continuation,
+    #[error("{0}: pass --accept-loss to restore the writes before that")]
+    Damaged(LogError),
     #[error(transparent)]
     Replay(#[from] ReplayError),
     #[error("its entries do not fit the memory of this machine: run the command on a larger one")]
@@ -40,6 +43,7 @@ pub enum ConversionError {
 /// [`ConversionError`]. No entry is left out silently.
 pub fn convert_log(
     path: &Path,
+    on_damage: OnLoss,
     out: &File,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), ConversionError> {
@@ -48,8 +52,11 @@ pub fn convert_log(
     }
     let paths = with_continuations(path);
     let mut outline = Outline::read(open(&paths)?, u64::MAX);
-    if let Some((_, error)) = outline.damage.take() {
-        return Err(ReplayError::Log(error).into());
+    match outline.damage.take() {
+        Some((_, LogError::Damaged(_))) if on_damage == OnLoss::Skip => {}
+        Some((_, error @ LogError::Damaged(_))) => return Err(ConversionError::Damaged(error)),
+        Some((_, error)) => return Err(ReplayError::Log(error).into()),
+        None => {}
     }
     let limit = machine_memory();
     let value_len_max = usize::try_from(limit / 8).unwrap_or(usize::MAX).min(VALUE_LEN_CEILING);

@@ -40,6 +40,11 @@ impl LogFiles {
         [path].into_iter().chain(later.map(|(_, path)| path)).collect()
     }
 
+    /// Returns the path that the first file has once it is complete.
+    pub(super) fn first_path(&self) -> PathBuf {
+        self.path_of(1, COMPLETE_LOG)
+    }
+
     /// Returns the file with which an operator accepts that the log lacks writes.
     pub(super) fn acceptance(&self) -> PathBuf {
         self.dir.0.join(format!("{}{ACCEPTANCE}", self.stem))

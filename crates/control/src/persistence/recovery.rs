@@ -62,7 +62,10 @@ impl Recovery<'_> {
             if self.files.acceptance().exists() { OnLoss::Skip } else { OnLoss::Fail };
         loop {
             let paths = self.files.for_replay();
-            let Some(mut path) = paths.first().cloned() else { return Recovered::Nothing };
+            if paths.is_empty() && on_loss == OnLoss::Skip {
+                return Recovered::Nothing;
+            }
+            let mut path = paths.first().cloned().unwrap_or_else(|| self.files.first_path());
             let obstacle = match self.load(&paths, on_loss, &mut path) {
                 Ok(recovered) => return recovered,
                 Err(obstacle) => obstacle,

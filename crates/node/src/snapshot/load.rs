@@ -7,6 +7,7 @@ use std::io::Read;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_cluster::map::write_logs::LogStatus;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::intents::Transition;
 use ringhold_shard::locks::Shards;
@@ -31,6 +32,16 @@ pub struct LoadRequest {
     pub saved: Member,
     pub slots: SlotSet,
     pub purpose: Purpose,
+}
+
+impl LoadRequest {
+    /// Returns whether the member had entries for its write log that its disk did not take. It may
+    /// then have no file at all.
+    #[must_use]
+    pub fn has_missed_writes(&self, map: &Map) -> bool {
+        map.has_protected_entries(self.saved)
+            && map.write_log(self.saved).is_some_and(|log| log.status == LogStatus::Behind)
+    }
 }
 
 /// The use of the entries that are loaded.

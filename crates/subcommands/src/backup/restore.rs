@@ -12,6 +12,7 @@ use clap::Args;
 use ringhold_control::persistence::backup::{Contents, Restore, Restored, Transport};
 use ringhold_control::persistence::{FileReader, convert_log};
 use ringhold_node::snapshot::file::ReadError;
+use ringhold_node::write_log::replay::OnLoss;
 use serde_json::json;
 
 use super::{Progress, STREAM, all_by_default, connect, only_namespace, report, summary};
@@ -44,10 +45,13 @@ pub(crate) struct RestoreArgs {
     /// Also restore the users of a backup that has them; other users stay
     #[arg(long)]
     users: bool,
+    /// Restore a damaged write log up to its damage
+    #[arg(long)]
+    accept_loss: bool,
     /// Only check that the file is intact, and describe it; needs no running node
     #[arg(long, conflicts_with_all = ["overwrite", "keep_existing", "lost_slots"])]
     check: bool,
-    /// Directory that holds a stream or a write log's entries meanwhile [default: that of the system]
+    /// Directory for a copy of a stream or of a write log's entries [default: that of the system]
     #[arg(long, value_name = "DIRECTORY")]
     temp_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -152,7 +156,8 @@ fn convert(len: u64, args: &RestoreArgs) -> anyhow::Result<File> {
     let file = tempfile::tempfile_in(&dir)
         .with_context(|| format!("cannot write to {} (see --temp-dir)", dir.display()))?;
     let mut progress = Progress::start("replaying", len)?;
-    convert_log(&args.file, &file, &mut |done| progress.set(done.min(len)))?;
+    let on_damage = if args.accept_loss { OnLoss::Skip } else { OnLoss::Fail };
+    convert_log(&args.file, on_damage, &file, &mut |done| progress.set(done.min(len)))?;
     Ok(file)
 }
 

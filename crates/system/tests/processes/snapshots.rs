@@ -180,6 +180,7 @@ fn write_log_of_a_lost_cluster_is_restored_like_a_backup() {
     fs::write(&log, &bytes[..100]).unwrap();
     let (code, text) = ringhold(&node, &["restore", &log]);
     assert!(code == Some(1) && text.contains("damaged or truncated"), "{text}");
+    assert_eq!(ringhold(&node, &["restore", "--accept-loss", "--check", &log]).0, Some(0));
     fs::write(&log, bytes).unwrap();
     assert_eq!(ringhold(&node, &["restore", &log]).0, Some(0));
     check_filled(&node);
@@ -193,6 +194,33 @@ fn without_directory(folder: &Folder, name: &str, more: &[&str]) -> (Server, imp
     node.await_ready();
     fs::remove_dir(&dir).unwrap();
     (node, move || fs::create_dir(&dir).unwrap())
+}
+
+#[test]
+fn node_whose_disk_never_took_a_log_waits_for_an_operator_if_the_other_log_is_gone() {
+    let folder = Folder::default();
+    let (first, repair) = without_directory(&folder, "a", &[]);
+    repair();
+    let (second, repair) = without_directory(&folder, "b", &["--join", &first.peer]);
+    eventually("the slots have backups", || first.command("WAIT 1 100") == 1);
+    assert_eq!(first.command("SET k v"), "+OK");
+    for (node, status) in [(&second, "behind"), (&first, "current")] {
+        let field = format!("write_log_status:{status}");
+        eventually(&field, || node.command("INFO persistence").to_string().contains(&field));
+    }
+    let mut nodes = [first, second];
+    nodes.iter().for_each(|node| node.signal(Signal::KILL));
+    nodes.iter_mut().for_each(|node| node.kill());
+    fs::remove_file(file_in(&folder.arg("a"), ".writes").unwrap()).unwrap();
+    repair();
+
+    nodes.iter_mut().for_each(Server::respawn);
+    let line = nodes[1].await_line("cannot load the write log");
+    assert!(line.contains("lacks writes"), "{line}");
+    let command = line.split('`').nth(1).unwrap();
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
+    nodes[0].await_ready();
+    assert_eq!(nodes[0].command("SET k again"), "+OK");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringhold_cluster::map::backups::JobKind;
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
 use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::write_logs::LogStatus;
 use ringhold_request::args::Args;
 use ringhold_request::limits::REDIS_VERSION;
 use ringhold_shard::Removed;
@@ -322,6 +323,14 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("aof_last_write_status", if log.error.is_some() { "err" } else { "ok" });
     lines.add("write_log", log.scope.name());
     lines.add("write_log_bytes", log.files_len);
+    let status = match view.map.write_log(view.me).map(|record| record.status) {
+        None => "none",
+        Some(LogStatus::Starting) => "starting",
+        Some(LogStatus::Current) => "current",
+        Some(LogStatus::Stalled) => "stalled",
+        Some(LogStatus::Behind) => "behind",
+    };
+    lines.add("write_log_status", status);
     for (field, value) in [
         ("async_loading", "0"),
         ("rdb_last_bgsave_time_sec", "-1"),

@@ -117,7 +117,8 @@ impl Node {
         }
         // The load itself must refuse the file of an earlier process.
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
-        if !has_snapshot && !log.is_empty() && request.purpose == Purpose::Restore {
+        let has_logged = !log.is_empty() || request.has_missed_writes(map);
+        if !has_snapshot && has_logged && request.purpose == Purpose::Restore {
             if !snapshots.restart.defer(request, Finding::OnlyLog, map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }

@@ -85,7 +85,9 @@ impl Node {
             let lost = request.slots.iter().filter(|it| !map.slot(*it).isr.iter().any(is_better));
             lost.for_each(|slot| self.conditions.accepted_losses.borrow_mut().insert(slot));
         }
-        if outline.lens.len() > 1 {
+        if files.is_empty() {
+            return None;
+        } else if outline.lens.len() > 1 {
             out.cover("log.several-files");
         }
         let destination = Destination { map, shards: &self.shards, node: self.worker.node(), now };
