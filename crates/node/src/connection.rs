@@ -98,6 +98,8 @@ pub struct ConnectionState {
     pub(crate) isolated_slot: Option<Slot>,
     /// No run of its pipeline begins before this many requests have been executed.
     pub(crate) single_until: u64,
+    /// A lower limit on the commands of a run, after one whose replies were too long.
+    pub(crate) run_count_max: Option<usize>,
     /// The numbers of bytes received and of requests executed.
     pub(crate) totals: [u64; 2],
     /// The transaction opened by `MULTI`.
@@ -220,6 +222,7 @@ impl ConnectionState {
             is_monitored: false,
             isolated_slot: None,
             single_until: 0,
+            run_count_max: None,
             totals: [0; 2],
             transaction: None,
             watched: BTreeMap::new(),

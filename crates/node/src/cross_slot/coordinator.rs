@@ -300,6 +300,7 @@ impl Coordinator {
 fn may_join(group: &[Submission], next: &Submission) -> bool {
     group.len() < GROUP_COUNT_MAX
         && next.program.commands.buffered_len() <= GROUPED_LEN_MAX
+        && next.program.is_run == group[0].program.is_run
         // A watch does not see the drafts of the earlier programs.
         && next.program.guards.len() == 0
         // Two sends of one request must not both run.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ringhold_cluster::codec::{Decode, Encode, Extension};
 use ringhold_cluster::{encoded_enum, encoded_struct};
 use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_shard::intents::{AttemptId, Locks};
 use ringhold_types::id::{Epoch, Member, NamespaceId};
 use ringhold_types::slot::Slot;
@@ -23,6 +24,12 @@ pub(crate) const YIELD: &[u8] = b"+YIELD\r\n";
 
 /// The reply to a [`Header::Resolve`] whose node has refused a write that another had drafted.
 pub(crate) const INCOMPLETE: &[u8] = b"+INCOMPLETE\r\n";
+
+/// The bytes of replies that the slots of a [run](Header::Run) share. Its client may not read.
+pub(crate) const RUN_LEN_MAX: usize = 8 << 20;
+/// The reasons for which a slot refuses a run. No client sees them.
+pub(crate) const RUN_TOO_LONG: Failure = Failure::limit_text("ERR the run's replies are too long");
+pub(crate) const RUN_OVERTAKES: Failure = Failure::limit_text("ERR a woken client goes first");
 
 /// A longer reply to a [`Header::Prepare`] is recorded as [`YIELD`], so its loss restarts the
 /// attempt. Otherwise one round could fill the memory for records, and wait for itself.
@@ -47,6 +54,8 @@ pub(crate) enum Header {
         is_alone: bool,
         /// The [time](super::time) that the coordinator proposes.
         time_us: Extension<u64>,
+        /// Set for a [run](Self::Run), and only together with `time_us`: the most bytes of replies.
+        run_len_max: Extension<u64>,
     },
     /// Asks the anchor for the attempt's status.
     Query { id: AttemptId },
@@ -62,19 +71,19 @@ pub(crate) enum Header {
     Stage { part: Part },
     /// Runs a list of reads for each of its slots, and checks whether any slot has changed `since`.
     /// An empty body only checks. The reply is [`Readings`].
-    ReadSlots { since: Moment },
+    ReadSlots { since: Moment, run_len_max: Option<u64> },
     /// Like [`Self::Begin`], for consecutive commands of a pipeline.
     Run,
 }
 encoded_enum!(Header, "transaction header" {
     1 => Begin { is_multi, is_confined, is_portable },
-    2 => Prepare { id, since_us, locks, is_alone, time_us },
+    2 => Prepare { id, since_us, locks, is_alone, time_us, run_len_max },
     3 => Query { id },
     4 => Resolve { id, count },
     5 => Read { locks, wants_timing },
     6 => Export,
     7 => Stage { part },
-    8 => ReadSlots { since },
+    8 => ReadSlots { since, run_len_max },
     9 => Run,
 });
 

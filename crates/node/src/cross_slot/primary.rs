@@ -13,6 +13,7 @@ use ringhold_shard::watch::Token;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
+use self::participant::Terms;
 use super::copies;
 use super::message::Header;
 use super::program::Program;
@@ -38,8 +39,8 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
         return survey::run(step, call).map(|()| None);
     }
     let header = Header::of(call.args).filter(|_| call.access.is_replicated());
-    if let Some(Header::ReadSlots { since }) = header {
-        return reads::run(since, call).map(|()| None);
+    if let Some(Header::ReadSlots { since, run_len_max }) = header {
+        return reads::run(since, run_len_max, call).map(|()| None);
     }
     let slot = addressed_slot(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     match header.ok_or(Failure::SYNTAX)? {
@@ -76,8 +77,9 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> Result<Option<Program>, Failure> {
                 return Ok(Some(program));
             }
         }
-        Header::Prepare { id, since_us, locks, time_us, .. } => {
-            participant::prepare(slot, (since_us, id), locks, time_us.0, call)?;
+        Header::Prepare { id, since_us, locks, time_us, run_len_max, .. } => {
+            let terms = Terms { locks, proposed_us: time_us.0, run_len_max: run_len_max.0 };
+            participant::prepare(slot, (since_us, id), terms, call)?;
         }
         Header::Read { wants_timing, .. } => {
             let mut reading = reads::of_one_slot(slot, call)?;

@@ -199,6 +199,17 @@ impl<'a> CommitMessage<'a> {
         matches!(self.header(), Some(Header::Prepare { .. }))
     }
 
+    /// Returns whether the message brings writes that no slot has accepted yet.
+    pub(crate) fn proposes_writes(self) -> bool {
+        match self.header() {
+            Some(Header::Begin { .. } | Header::Run) => {
+                !Program::decode(Slot::MIN, false, self.body()).is_ok_and(|it| it.is_read_only())
+            }
+            Some(Header::Prepare { locks, .. }) => locks.has_write(),
+            header => matches!(header, Some(Header::Stage { .. })),
+        }
+    }
+
     /// Returns whether the message ends a transaction that has been decided.
     pub(crate) fn is_resolution(self) -> bool {
         matches!(self.header(), Some(Header::Query { .. } | Header::Resolve { .. }))

@@ -22,6 +22,7 @@ use ringhold_request::forward_frame::{
 use ringhold_shard::intents::AttemptId;
 use ringhold_shard::locks::{Delivery, Shards};
 use ringhold_shard::testing::{SEED, exchange, later, pair, view_of};
+use ringhold_shard::write_log::Brake;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Eviction, Lookup};
 use ringhold_store::hash::HashSeed;
@@ -235,6 +236,23 @@ fn delegate_reply(seed: u64) {
 #[test]
 fn each_phase_of_a_transaction_waits_for_the_commit_of_the_last() {
     commit_across_slots(1);
+}
+
+#[test]
+fn transaction_that_has_begun_ends_although_the_write_log_fails() {
+    for brake in [Brake::Wait, Brake::Refuse] {
+        let mut fixture = Fixture::new();
+        let log = Arc::clone(&fixture.world.node.write_log.state);
+        fixture.shards.write(0).share_log_state(&log);
+        fixture.transaction(1, "INCR a; INCR b; INCR c");
+        log.set_limits(0, brake);
+        (0..3).for_each(|_| fixture.acknowledge());
+        assert_eq!((fixture.progress().0, fixture.commit_count()), (3, 1), "{brake:?}");
+
+        fixture.transaction(2, "INCR d; INCR e; INCR f");
+        (0..3).for_each(|_| fixture.acknowledge());
+        assert_eq!((fixture.progress().0, fixture.commit_count()), (3, 1), "{brake:?}");
+    }
 }
 
 #[test]

@@ -25,7 +25,6 @@ use crate::commands::{self, Call, unwatch_all};
 use crate::connection::dialect::MemcacheState;
 use crate::connection::login::record_command;
 use crate::connection::{ConnectionState, Disposition};
-use crate::cross_slot::CommitMessage;
 use crate::forward::faults::{Abort, mark_alone};
 use crate::forward::replies::{Replies, ReplyStart};
 use crate::input::decoded::{Body, HttpRequest};
@@ -188,12 +187,10 @@ impl Finisher<'_, '_> {
         }
         self.check_timeout(&mut waiting)?;
         if let Some(view) = view.filter(|_| ArrivalOrder::applies_to(request, self.state)) {
-            let is_group = request.command_id().is_some_and(super::fast::is_batch_read)
-                || CommitMessage::of(request).is_some();
             match &request.footprint(self.state).scope {
                 _ if !reason.policy().keeps_turn => self.order.leave(self.replies.connection),
                 // A group of keys would block all of its slots. Its sender splits it instead.
-                Scope::Slots(_) if is_group => {
+                Scope::Slots(_) if request.command_id().is_some_and(super::fast::is_batch_read) => {
                     return Err(Stop::Return(Outcome::NotPrimary(view.map.idx)));
                 }
                 scope @ (Scope::Session | Scope::Slot(_) | Scope::Slots(_) | Scope::AllSlots) => {

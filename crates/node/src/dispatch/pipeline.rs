@@ -5,20 +5,26 @@
 //! [program](crate::cross_slot). Its requests stay in the input, and then take their replies one by
 //! one. A program that is refused has had no effect, and they run singly to get their own outcomes.
 
+use ringhold_cluster::failover::neighbors::silent_peers;
+use ringhold_cluster::map::write_logs::LogStatus;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::Args;
 use ringhold_request::error::Fault;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::write_log::Brake;
+use ringhold_types::id::Member;
 use ringhold_types::memory::UNRESERVED_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags, Routing};
 
 use super::env::Env;
 use super::stop::{Flow, Stop};
+use crate::call_id::CallId;
 use crate::commands::check_keys;
 use crate::connection::ConnectionState;
 use crate::cross_slot;
+use crate::cross_slot::coordinator::SILENCE_TIME;
+use crate::cross_slot::message::RUN_LEN_MAX;
 use crate::encoding::append_command;
 use crate::forward::replies::{Pending, Replies};
 use crate::input::decoded::Decoded;
@@ -28,9 +34,13 @@ use crate::session::continuation::{Continuation, Work};
 use crate::session::run::{Outcome, Run};
 use crate::session::wait::Wait;
 use crate::state::NodeState;
+use crate::stats::{Counter, Counts};
 
 /// Maximum number of commands in a run. It holds the locks of all their keys.
 const RUN_COUNT_MAX: usize = 1024;
+/// Runs whose replies are too long are halved down to this. Then this many requests run singly.
+const RUN_COUNT_MIN: usize = 8;
+const SINGLE_COUNT: u64 = 256;
 /// The waits from which a run takes fewer round trips than its commands, without and with writes.
 const READ_WAITS_MIN: usize = 2;
 const WRITE_WAITS_MIN: usize = 4;
@@ -105,6 +115,16 @@ fn has_company(request: Decoded<'_>, state: &ConnectionState) -> bool {
         && request.later().next().is_some()
 }
 
+/// Counts a command of a run, which no primary does.
+fn count_command(id: CallId, reply: &[u8], counts: &mut Counts) {
+    counts.add(Counter::Commands, 1);
+    counts.call(id, 1);
+    if let Some(text) = reply.strip_prefix(b"-") {
+        counts.failed(id);
+        counts.error(&String::from_utf8_lossy(text));
+    }
+}
+
 pub(super) struct Runner<'a, 'r> {
     pub(super) request: &'a Request<'a>,
     pub(super) state: &'a mut ConnectionState,
@@ -132,8 +152,22 @@ impl Runner<'_, '_> {
         let Some((run, reply)) = self.continuation.run() else { return self.begin() };
         let (id, args) = self.request.command.expect("a run has only commands");
         let output = &mut self.replies.output;
+        let reply_len = reply.len();
         match run.next_outcome(reply) {
-            Outcome::Reply(bytes) => output.bytes.extend_from_slice(bytes),
+            Outcome::Reply(bytes) => {
+                output.bytes.extend_from_slice(bytes);
+                count_command(CallId::of(id, args.get(1)), bytes, &mut self.replies.counts);
+            }
+            Outcome::TooLong if run.left_count() >= RUN_COUNT_MIN => {
+                self.state.run_count_max = Some(run.left_count() / 2 + 1);
+                self.continuation.take();
+                return self.begin();
+            }
+            Outcome::TooLong => {
+                self.state.single_until = self.state.totals[1] + SINGLE_COUNT;
+                self.continuation.take();
+                return Err(Stop::PassOn);
+            }
             Outcome::InDoubt => {
                 let is_write = footprint::is_write(id, args);
                 let fault = if is_write { Fault::InDoubt } else { Fault::NotServed };
@@ -148,6 +182,10 @@ impl Runner<'_, '_> {
         self.state.set_last_command(id);
         if run.left_count() == 0 {
             self.continuation.take();
+            if reply_len < RUN_LEN_MAX / 4 {
+                let doubled = self.state.run_count_max.map(|count| 2 * count);
+                self.state.run_count_max = doubled.filter(|count| *count < RUN_COUNT_MAX);
+            }
         }
         Ok(())
     }
@@ -188,8 +226,20 @@ impl Runner<'_, '_> {
     fn survey(&self) -> Survey {
         let Env { node, now, .. } = *self.env;
         let view = self.env.cluster();
+        let events = node.broker.active_events();
+        let has_events = events.has(b'K') || events.has(b'E');
+        let silent = silent_peers(view, now.instant, SILENCE_TIME);
+        let is_well = |member: Member| {
+            !silent.contains(&member)
+                && view.map.write_log(member).is_none_or(|log| log.status == LogStatus::Current)
+        };
+        let unwell = Vec::from_iter(view.map.members().filter(|member| !is_well(*member)));
+        let is_unwell = |slot: &Slot| {
+            let primary = view.map.slot(*slot).primary;
+            primary.is_none_or(|it| !view.map.is_alive(it) || unwell.contains(&it))
+        };
         let mut survey = Survey::default();
-        for decoded in self.request.run(RUN_COUNT_MAX) {
+        for decoded in self.request.run(self.state.run_count_max.unwrap_or(RUN_COUNT_MAX)) {
             let request = Request::resolve(decoded, node, now);
             let Some((id, args)) = request.command else { break };
             survey.len += decoded.span().len();
@@ -200,10 +250,14 @@ impl Runner<'_, '_> {
                 break;
             }
             let kind = footprint::kind(id, args);
+            let slots = request.footprint(self.state).scope.slots();
+            // The slots of a program notify in any order, and one that fails holds up the others.
+            if kind != Kind::Read && has_events || slots.iter().any(is_unwell) {
+                break;
+            }
             survey.count += 1;
             survey.has_write |= kind != Kind::Read;
             survey.has_push |= kind == Kind::Enqueue;
-            let slots = request.footprint(self.state).scope.slots();
             let is_local = |slot: &Slot| view.map.slot(*slot).primary == Some(view.me);
             let slot = if let [slot] = slots { Some(*slot) } else { None };
             if kind != Kind::Read || !slots.iter().all(is_local) {

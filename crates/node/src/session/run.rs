@@ -3,6 +3,7 @@
 use ringhold_request::error::Fault;
 use ringhold_wire::resp::reply::Item;
 
+use crate::cross_slot::message::RUN_TOO_LONG;
 use crate::encoding::{head, replies_in};
 
 /// The requests of a run that have yet to be answered.
@@ -21,6 +22,8 @@ pub(crate) enum Outcome<'a> {
     InDoubt,
     /// None has taken effect.
     Refused,
+    /// The same, but a shorter run may succeed.
+    TooLong,
 }
 
 impl Run {
@@ -39,7 +42,10 @@ impl Run {
             if Fault::from_reply(reply) == Some(Fault::InDoubt) {
                 return Outcome::InDoubt;
             } else if !matches!(head(reply), Some(Item::Array(_))) {
-                return Outcome::Refused;
+                let cause = RUN_TOO_LONG.text;
+                let is_too_long =
+                    reply.trim_ascii_end().ends_with(cause.trim_start_matches("ERR").as_bytes());
+                return if is_too_long { Outcome::TooLong } else { Outcome::Refused };
             }
             self.offset = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
         }
@@ -52,6 +58,7 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::encoding::error;
 
     #[test]
     fn each_request_gets_its_own_reply_or_the_fate_of_the_program() {
@@ -61,6 +68,7 @@ mod tests {
             (&array[..], replies.map(Outcome::Reply)),
             (b"-INDOUBT lost\r\n", [Outcome::InDoubt, Outcome::InDoubt]),
             (b"-EXECABORT because of: OOM\r\n", [Outcome::Refused, Outcome::Refused]),
+            (&error(&RUN_TOO_LONG.text), [Outcome::TooLong, Outcome::TooLong]),
         ] {
             let mut run = Run::of(2);
             assert_eq!([(); 2].map(|()| run.next_outcome(reply)), expected);

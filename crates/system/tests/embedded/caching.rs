@@ -8,7 +8,7 @@ use crate::cluster::{await_all, replicated, start};
 use crate::cross_slot::configure;
 use crate::routing::{http, resp};
 
-fn metric(node: &Node, name: &str) -> f64 {
+pub(crate) fn metric(node: &Node, name: &str) -> f64 {
     let (.., text) = send(&mut http(node), "GET /metrics", "", "");
     let value = text.lines().find_map(|it| it.strip_prefix(&format!("ringhold_{name} ")));
     value.expect("the metric exists").parse().expect("a metric is a number")

@@ -1,8 +1,9 @@
 //! Tests the runs of pipelines in a database with full isolation. The simulator checks their order.
 
 use ringhold::Node;
-use ringhold_testkit::Cluster;
+use ringhold_testkit::{Cluster, eventually};
 
+use crate::caching::metric;
 use crate::cluster::start;
 use crate::cross_slot::{configure, replies};
 use crate::multi_step::check;
@@ -32,9 +33,13 @@ fn pipeline_across_slots_gets_the_replies_of_one_node() {
         format!("{sets}; CLIENT REPLY SKIP; INCR k1; INCR k2; GET {}; {gets}", "k".repeat(60_000)),
         for_keys(20, "RPUSH l# a b; EXPIRE l# 100; LPOP l#; LRANGE l# 0 -1; DEL l#"),
         format!("{}; {}", for_keys(3000, "HSET h# f #"), for_keys(3000, "HGETALL h#")),
-        // Their replies are too long for one request to a primary, and then for a run.
-        format!("{}; {gets}", for_keys(20, "SETRANGE k# 300000 #")),
-        format!("{}; {gets}", for_keys(20, "SETRANGE k# 500000 #")),
+        // The replies are too long for one request to a primary, and then for one run.
+        format!(
+            "{}; MGET {}",
+            for_keys(20, "SETRANGE k# 300000 #"),
+            for_keys(20, "k#").replace(';', "")
+        ),
+        format!("{}; {gets}; INCR n; {gets}", for_keys(20, "SETRANGE k# 500000 #")),
     ] {
         let case = format!("FLUSHALL; {case}");
         assert!(replies(&nodes[0], &case) == replies(&alone, &case), "{case:.300}");
@@ -77,4 +82,38 @@ fn refused_command_does_not_fail_its_neighbors() {
     let outcomes = replies(&nodes[0], &writes);
     let kinds = String::from_iter(outcomes.lines().map(|line| &line[..1]));
     assert_eq!(kinds, format!("{}+", "-:".repeat(8)), "{outcomes}");
+}
+
+#[test]
+fn commands_of_a_run_are_counted_and_notify_in_order() {
+    let nodes = isolated();
+    replies(&nodes[0], &for_keys(20, "SET k# v; LPUSH k# v"));
+    let info = replies(&nodes[0], "INFO everything");
+    assert!(
+        info.contains("cmdstat_set:calls=20,") && info.contains("WRONGTYPE:count=20"),
+        "{info}"
+    );
+
+    check(&mut resp(&nodes[0]), "CONFIG SET notify-keyspace-events E$", "+OK");
+    let subscriber = &mut resp(&nodes[0]);
+    subscriber.request("SUBSCRIBE __keyevent@0__:set");
+    replies(&nodes[0], &for_keys(20, "SET k# v"));
+    for idx in 0..20 {
+        assert_eq!([(); 7].map(|()| subscriber.line())[6], format!("k{idx}"));
+    }
+}
+
+#[test]
+fn run_does_not_delete_the_element_of_a_woken_client() {
+    let nodes = isolated();
+    // A client counts as blocked before its key's primary knows of it.
+    let has_waiter = || nodes.iter().any(|node| metric(node, "key_waiters") > 0.0);
+    for round in 0..50 {
+        eventually("the last client has left", || !has_waiter());
+        let waiter = &mut resp(&nodes[round % 3]);
+        waiter.send(format!("BLPOP q{round} 5\r\n"));
+        eventually("the primary has the waiter", has_waiter);
+        replies(&nodes[0], &format!("RPUSH q{round} x; DEL q{round}; {}", for_keys(6, "SET k# v")));
+        assert_eq!(waiter.line(), "*2");
+    }
 }

@@ -159,6 +159,11 @@ fn messaging(node: &NodeState, out: &mut Families) {
             census.blocked_clients,
         ),
         (
+            "key_waiters",
+            "Blocked commands, from any node, that wait for keys here.",
+            census.waiters,
+        ),
+        (
             "tracking_clients",
             "Clients of this node that use CLIENT TRACKING.",
             census.tracking_clients,

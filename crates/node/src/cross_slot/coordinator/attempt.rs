@@ -36,7 +36,9 @@ use ringhold_wire::resp::table::CommandId;
 use super::round::{Replies, Requests};
 use super::{Context, Submission};
 use crate::cross_slot::copies::Copying;
-use crate::cross_slot::message::{Draft, Header, INCOMPLETE, Prepared, YIELD, decode_reply};
+use crate::cross_slot::message::{
+    Draft, Header, INCOMPLETE, Prepared, RUN_LEN_MAX, YIELD, decode_reply,
+};
 use crate::cross_slot::program::add_locks;
 use crate::cross_slot::replay::Replay;
 use crate::cross_slot::slot_hint;
@@ -425,9 +427,17 @@ impl Attempt {
         let request = |&slot: &Slot| {
             let time_us = Extension(self.replay.proposal(slot));
             let (locks, calls) = self.sent_to(slot, ctx);
-            (slot, Header::Prepare { id, since_us, locks, is_alone, time_us }.request(slot, &calls))
+            let run_len_max = Extension(self.run_len_max().filter(|_| time_us.0.is_some()));
+            let header = Header::Prepare { id, since_us, locks, is_alone, time_us, run_len_max };
+            (slot, header.request(slot, &calls))
         };
         Requests::ToSlots(slots.iter().map(request).collect())
+    }
+
+    /// Returns each slot's share of the replies, in bytes, if the programs are runs.
+    fn run_len_max(&self) -> Option<u64> {
+        let share = RUN_LEN_MAX * self.group.len() / self.replay.slot_count().max(1);
+        self.group[0].program.is_run.then_some(share as u64)
     }
 
     /// Returns the locks and the encoding of the calls to `slot`.
@@ -593,7 +603,7 @@ fn error_text(reply: &[u8]) -> String {
 }
 
 fn may_append(shard: &ShardState, anchor: Slot, now: Now) -> bool {
-    match shard.may_write(anchor, now) {
+    match shard.may_write_unlogged(anchor, now) {
         // A decision changes no key, so it need not wait for hot-key leases.
         Err(Admission::Wait) => shard.may_read(anchor, None, now).is_ok(),
         admission => admission.is_ok(),

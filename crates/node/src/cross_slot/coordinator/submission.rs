@@ -34,11 +34,6 @@ use crate::timeouts::Timeouts;
 /// A program that reserves no more bytes than this saves the lookup of its quota.
 const UNCHECKED_CHARGE_MAX: u64 = 64 << 10;
 
-/// A run with longer replies, in bytes, fails, because its client may not be reading them.
-const RUN_REPLIES_LEN_MAX: usize = 8 << 20;
-/// No client sees it.
-const RUN_TOO_LONG: Failure = Failure::limit_text("ERR the replies of the run are too long");
-
 /// Leaves room for `MULTI` and a note in an entry of the slow log.
 const LOGGED_ARGS_MAX: usize = 30;
 
@@ -141,10 +136,7 @@ impl Submission {
             counts: ctx.counts,
             out: &mut out,
         };
-        let mut result = primary::run_program(&self.program, &mut call);
-        if self.program.is_run && call.out.bytes.len() > RUN_REPLIES_LEN_MAX {
-            result = Err(RUN_TOO_LONG);
-        }
+        let result = primary::run_program(&self.program, &mut call);
         let Role::Replay(used) = role else { unreachable!("a program leaves its role in place") };
         (*replay, self.reply) = (used, out.bytes);
         self.monitored = std::mem::take(&mut replay.monitored);

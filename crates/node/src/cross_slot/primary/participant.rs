@@ -30,7 +30,9 @@ use smallvec::SmallVec;
 use crate::commands::atomic::LockScope;
 use crate::commands::diversion::CallContext;
 use crate::commands::{Call, CommandResult, fault_text};
-use crate::cross_slot::message::{Draft, INCOMPLETE, Listener, Prepared, SlotCall, Timing, YIELD};
+use crate::cross_slot::message::{
+    Draft, INCOMPLETE, Listener, Prepared, RUN_OVERTAKES, RUN_TOO_LONG, SlotCall, Timing, YIELD,
+};
 use crate::cross_slot::pops::{self, Reports};
 use crate::cross_slot::primary::check_guard;
 use crate::cross_slot::program::is_guard;
@@ -40,6 +42,21 @@ use crate::encoding::{Parsed, elements, encode_args, error, head};
 use crate::input::footprint::{self, Scope};
 use crate::input::moving;
 use crate::stats::Counter;
+
+/// What a coordinator asks of an intent in [`Header::Prepare`](super::Header::Prepare).
+pub(super) struct Terms {
+    pub(super) locks: Locks,
+    pub(super) proposed_us: Option<u64>,
+    pub(super) run_len_max: Option<u64>,
+}
+
+/// The calls to one slot.
+#[derive(Clone, Copy)]
+pub(super) struct Share<'a> {
+    pub(super) slot: Slot,
+    pub(super) calls: &'a [SlotCall],
+    pub(super) run_len_max: Option<u64>,
+}
 
 /// The outcome of executing the calls to a slot.
 pub(super) struct Drafted {
@@ -58,8 +75,7 @@ fn not_served() -> Failure {
 pub(super) fn prepare(
     slot: Slot,
     rank @ (since_us, id): (u64, AttemptId),
-    locks: Locks,
-    proposed_us: Option<u64>,
+    Terms { locks, proposed_us, run_len_max }: Terms,
     call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let (shard, now) = (call.access.held(slot).ok_or(Failure::SYNTAX)?, call.now);
@@ -94,7 +110,7 @@ pub(super) fn prepare(
     call.access.write(slot, |shard, _| shard.hold_quota(slot, id, &[]));
     let Drafted { draft, timing, growths } = at_fixed_time(slot, time, call, |call| {
         call.access.begin();
-        let draft = draft(slot, &calls, &earlier, &mut intent, call);
+        let draft = draft(Share { slot, calls: &calls, run_len_max }, &earlier, &mut intent, call);
         call.roll_back();
         draft
     })?;
@@ -119,8 +135,7 @@ pub(super) fn prepare(
 /// Executes `calls` up to the first that reaches a limit, and adds their writes to `intent`. Those
 /// that repeat the `earlier` round get the same versions.
 pub(super) fn draft(
-    slot: Slot,
-    calls: &[SlotCall],
+    Share { slot, calls, run_len_max }: Share<'_>,
     mut earlier: &[PendingWrite],
     intent: &mut Intent,
     call: &mut Call<'_, '_>,
@@ -156,6 +171,7 @@ pub(super) fn draft(
             with_versions(slot, kept, call, |call| execute(&parsed, context, call));
         let reply = reply.and_then(|reply| {
             replies_len += reply.len();
+            run_len_max.map_or(Ok(()), |len_max| admit_run(&parsed, replies_len, len_max, call))?;
             call.limits().admit_across_slots(replies_len).map(|()| reply)
         });
         match reply {
@@ -187,6 +203,27 @@ pub(super) fn draft(
     }
     let timing = Timing { clock_us: intent.time.clock_us, valid_until_ms };
     Ok(Drafted { draft: Draft { charge: intent.charge(), ..draft }, timing, growths })
+}
+
+/// Checks what the commands of a pipeline would get right on their own.
+fn admit_run(
+    parsed: &Parsed<'_>,
+    replies_len: usize,
+    len_max: u64,
+    call: &Call<'_, '_>,
+) -> CommandResult {
+    let broker = &call.node.broker;
+    let is_awaited = |key| broker.has_woken_waiter(call.key_of(key).id());
+    if replies_len as u64 > len_max {
+        Err(RUN_TOO_LONG)
+    } else if matches!(parsed.id, CommandId::Del | CommandId::Unlink)
+        && broker.is_observing()
+        && parsed.keys().any(is_awaited)
+    {
+        Err(RUN_OVERTAKES)
+    } else {
+        Ok(())
+    }
 }
 
 /// Runs `body` with the versions after `from`, or else with new ones. Returns the last version

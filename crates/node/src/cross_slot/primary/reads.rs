@@ -6,19 +6,24 @@ use ringhold_shard::intents::Intent;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::participant::{Drafted, draft, register};
+use super::participant::{Drafted, Share, draft, register};
 use crate::commands::atomic::LockScope;
 use crate::commands::{Call, CommandResult};
-use crate::cross_slot::message::{Draft, Reading, Readings, SlotCall, SlotReading};
+use crate::cross_slot::message::{Draft, RUN_TOO_LONG, Reading, Readings, SlotCall, SlotReading};
 use crate::cross_slot::time;
 use crate::eras::Moment;
 use crate::input::footprint::read_slots;
 
 /// No further slot is read once the replies have this many bytes, because all shards are locked.
+/// A run is bounded by its share instead.
 const REPLIES_LEN_MAX: usize = 1 << 20;
 
 /// Serves a [`ReadSlots`](crate::cross_slot::message::Header::ReadSlots), whose shards are locked.
-pub(super) fn run(since: Moment, call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn run(
+    since: Moment,
+    run_len_max: Option<u64>,
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
     let slots = read_slots(CommandId::Cluster, call.args).ok_or(Failure::SYNTAX)?;
     let calls = Vec::<Vec<SlotCall>>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
     let mut readings = Vec::with_capacity(calls.len());
@@ -26,12 +31,15 @@ pub(super) fn run(since: Moment, call: &mut Call<'_, '_>) -> CommandResult {
     let mut replies_len = 0;
     without_intent(slots[0], call, |call| {
         for (&slot, calls) in slots.iter().zip(&calls) {
-            if replies_len >= REPLIES_LEN_MAX {
+            if replies_len >= REPLIES_LEN_MAX && run_len_max.is_none() {
                 break;
             }
             // An entry can be hidden before it is removed, and then leaves no trace of a change.
             has_expiry |= time::is_expiry_due(slot, calls, call);
-            let reading = read(slot, calls, call)?;
+            let reading = read(Share { slot, calls, run_len_max }, call)?;
+            if run_len_max.is_some() && reading.draft.limit.is_some() {
+                return Err(RUN_TOO_LONG);
+            }
             replies_len += reading.draft.replies.iter().map(|reply| reply.len()).sum::<usize>();
             readings.push(reading);
         }
@@ -52,8 +60,9 @@ pub(super) fn run(since: Moment, call: &mut Call<'_, '_>) -> CommandResult {
 /// Serves a [`Read`](crate::cross_slot::message::Header::Read).
 pub(super) fn of_one_slot(slot: Slot, call: &mut Call<'_, '_>) -> Result<Reading, Failure> {
     let calls = Vec::<SlotCall>::from_bytes(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
-    let SlotReading { draft, timing } =
-        without_intent(slot, call, |call| read(slot, &calls, call))?;
+    let SlotReading { draft, timing } = without_intent(slot, call, |call| {
+        read(Share { slot, calls: &calls, run_len_max: None }, call)
+    })?;
     register_all(&calls, &draft, call)?;
     let epoch = call.access.read(slot, |shard| Some(shard.replicas()?.epoch(slot)));
     let epoch = epoch.ok_or(Failure::SYNTAX)?;
@@ -74,9 +83,10 @@ fn without_intent<R>(
     result
 }
 
-fn read(slot: Slot, calls: &[SlotCall], call: &mut Call<'_, '_>) -> Result<SlotReading, Failure> {
-    let mut unused = Intent { time: time::at_most(u64::MAX, slot, call), ..Intent::default() };
-    let Drafted { draft, timing, .. } = draft(slot, calls, &[], &mut unused, call)?;
+fn read(share: Share<'_>, call: &mut Call<'_, '_>) -> Result<SlotReading, Failure> {
+    let time = time::at_most(u64::MAX, share.slot, call);
+    let mut unused = Intent { time, ..Intent::default() };
+    let Drafted { draft, timing, .. } = draft(share, &[], &mut unused, call)?;
     Ok(SlotReading { draft, timing })
 }
 

@@ -63,8 +63,14 @@ fn script_in_one_slot_waits_only_for_the_keys_that_it_uses() {
     let mut locks = Locks::default();
     locks.add(Some(fixture.world.node.hash_seed.hash(b"low")), Mode::Write);
     fixture.shards.write(0).begin_attempt(id);
-    let prepare =
-        Header::Prepare { id, since_us: 1, locks, is_alone: false, time_us: Extension(None) };
+    let prepare = Header::Prepare {
+        id,
+        since_us: 1,
+        locks,
+        is_alone: false,
+        time_us: Extension(None),
+        run_len_max: Extension(None),
+    };
     fixture.reply_to(3, &prepare.request(id.anchor, &[0])).unwrap();
     let script = |key| {
         let header =

@@ -9,7 +9,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_request::error::Fault;
+use ringhold_request::error::{Failure, Fault};
 use ringhold_request::forward_frame::Sequence;
 use ringhold_request::output::OutputPosition;
 use ringhold_shard::access::Access;
@@ -17,6 +17,7 @@ use ringhold_shard::effect::Record;
 use ringhold_shard::messaging::{Awaited, Message};
 use ringhold_shard::observer::HeldMessages;
 use ringhold_shard::records::{Origin, RequestId, UNRECORDED, Verdict};
+use ringhold_shard::write_log::Brake;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
 use ringhold_types::entry::Deadlines;
@@ -48,6 +49,8 @@ use crate::stats::Counter;
 const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
 /// Number of requests that are searched for a write behind a local read.
 const LOOKAHEAD: usize = 32;
+
+type WriteCheck = fn(&ShardState, Slot, Now) -> Result<(), Admission>;
 
 /// A request whose shards are locked.
 struct Locked<'a> {
@@ -213,8 +216,9 @@ impl<'a> Executor<'a, '_> {
         let Locked { ref mut access, slots, is_write, now, .. } = *locked;
         let is_new = self.request.waiting_since.is_none();
         if is_write {
+            let may_write = self.write_admission()?;
             let admitted =
-                slots.iter().try_for_each(|&slot| access.read(slot, |it| it.may_write(slot, now)));
+                slots.iter().try_for_each(|&slot| access.read(slot, |it| may_write(it, slot, now)));
             if admitted == Err(Admission::Wait) {
                 slots.iter().for_each(|&slot| access.write(slot, |it, _| it.recall(slot, now)));
             }
@@ -235,6 +239,19 @@ impl<'a> Executor<'a, '_> {
             Wait::KeyLock.when(must_wait)?;
         }
         Ok(())
+    }
+
+    /// Returns the check of a write. A transaction that waited for a failed write log would keep
+    /// its keys locked, so only its first writes depend on the log, and they fail at once.
+    #[inline]
+    fn write_admission(&self) -> Flow<WriteCheck> {
+        match CommitMessage::of(self.request).filter(|_| self.env.brake != Brake::Off) {
+            Some(message) if !message.proposes_writes() => Ok(ShardState::may_write_unlogged),
+            Some(message) if self.env.brake == Brake::Refuse && message.is_prepare() => {
+                Err(Stop::Fail(Failure::LOG_FAILS))
+            }
+            Some(_) | None => Ok(ShardState::may_write),
+        }
     }
 
     /// Adds a completion record, under `id` if the request was forwarded with one, or else if it

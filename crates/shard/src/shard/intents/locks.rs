@@ -51,7 +51,9 @@ impl Locks {
         self.by_hash.len()
     }
 
-    pub(super) fn has_write(&self) -> bool {
+    /// Returns whether any of the locks is for writing.
+    #[must_use]
+    pub fn has_write(&self) -> bool {
         self.excludes(ALL_KEYS, Mode::Read)
     }
 

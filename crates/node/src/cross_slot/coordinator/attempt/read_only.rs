@@ -57,7 +57,8 @@ impl Attempt {
             let since = primary.map(|it| ctx.node.eras.latest(it, ctx.view)).unwrap_or_default();
             for slots in slots.chunks(group_len) {
                 let calls = Vec::from_iter(slots.iter().map(|it| self.replay.sent(*it).to_vec()));
-                let request = Header::ReadSlots { since }.request_to(slots, &calls.to_bytes());
+                let header = Header::ReadSlots { since, run_len_max: self.run_len_max() };
+                let request = header.request_to(slots, &calls.to_bytes());
                 requests.push((slots.to_vec(), request));
             }
         }
@@ -78,7 +79,8 @@ impl Attempt {
         }
         let no_calls = Vec::<Vec<SlotCall>>::new().to_bytes();
         let check = |(since, slots): (Moment, Vec<Slot>)| {
-            let request = Header::ReadSlots { since }.request_to(&slots, &no_calls);
+            let request =
+                Header::ReadSlots { since, run_len_max: None }.request_to(&slots, &no_calls);
             (slots, request)
         };
         Requests::Reads(by_moment.into_iter().map(check).collect())
