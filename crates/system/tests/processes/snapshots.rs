@@ -219,6 +219,7 @@ fn node_whose_disk_never_took_a_log_waits_for_an_operator_if_the_other_log_is_go
     assert!(line.contains("lacks writes"), "{line}");
     let command = line.split('`').nth(1).unwrap();
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
+    nodes[0].await_banner().unwrap();
     nodes[0].await_ready();
     assert_eq!(nodes[0].command("SET k again"), "+OK");
 }
