@@ -200,7 +200,7 @@ impl LogWriter {
         }
         let is_requested = self.publish(ctx.node);
         let is_periodic = is_requested || state.point() > 0 && ctx.now.instant >= self.sync_at;
-        // A disk that is always busy must not put off the compaction.
+        // A disk that is always busy must not defer the compaction.
         if self.file.base_point.is_none() && self.scan_share_len > 0 {
             self.scan(ctx);
         } else if self.needs_next_file(ctx.node) {
