@@ -1,6 +1,6 @@
 # Build from the repository root: docker build -f deploy/Dockerfile -t ringhold .
 # This build has no profile-guided optimization. image.sh builds the image around a binary that has.
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .

@@ -104,7 +104,7 @@ fn table_of(packed: &Value, ids: &[u64], count: u16) -> Result<RoutingTable, Str
     };
     let slots = packed["slots"].as_str().and_then(|it| STANDARD.decode(it).ok());
     let slots = slots.ok_or("the map's slot table is invalid")?;
-    let group_of = slots.chunks_exact(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
+    let group_of = slots.as_chunks().0.iter().copied().map(u16::from_be_bytes);
     RoutingTable::new(count, groups.iter().map(owners).collect(), group_of.collect())
         .map_err(|error| error.to_string())
 }

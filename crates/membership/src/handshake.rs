@@ -22,7 +22,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use ringhold_types::text::lines;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;

@@ -145,7 +145,7 @@ impl RetryBudget {
 
     fn spend(&self) -> bool {
         let less = |left: u32| left.checked_sub(1);
-        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 }
 
@@ -162,7 +162,7 @@ pub struct Call {
     timeout: Duration,
     attempts: u32,
     /// Nodes that have failed this call. Cleared once every node has been tried.
-    failed_nodes: SmallVec<[NodeIdx; 4]>,
+    failed_nodes: SmallVec<NodeIdx, 4>,
     /// Selects the node for the first attempt, if that need not be the primary.
     via_any_node: Option<usize>,
     identity: Option<Identity>,

@@ -177,7 +177,7 @@ impl Shared {
         self.reserve(admission).is_some_and(|(open, max)| {
             let max = max.min(self.config.redis.reserve_ceiling.unwrap_or(max));
             let add = |count: usize| (count < max).then_some(count + 1);
-            open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+            open.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
         })
     }
 

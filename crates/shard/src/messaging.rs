@@ -46,7 +46,7 @@ const CLIENT_NODE_SHIFT: u32 = 40;
 const CLIENT_NODES: u64 = (1 << 13) - 1;
 
 /// The members that must acknowledge a command's records before its reply is sent.
-pub type Awaited = SmallVec<[Member; 2]>;
+pub type Awaited = SmallVec<Member, 2>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKind {

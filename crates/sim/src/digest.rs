@@ -35,14 +35,11 @@ impl Digest {
         if !blocks.is_empty() {
             lanes.into_iter().for_each(|lane| self.add(lane));
         }
-        let chunks = bytes.chunks_exact(8);
+        let (words, rest) = bytes.as_chunks();
         let mut tail = [0; 8];
-        let rest = chunks.remainder();
         tail[..rest.len()].copy_from_slice(rest);
-        for chunk in chunks {
-            let mut word = [0; 8];
-            word.copy_from_slice(chunk);
-            self.add(u64::from_le_bytes(word));
+        for word in words {
+            self.add(u64::from_le_bytes(*word));
         }
         self.add(u64::from_le_bytes(tail));
     }

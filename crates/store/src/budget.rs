@@ -587,7 +587,7 @@ impl Budget {
     pub(crate) fn add_directory(&self, bytes: u64) -> bool {
         let max = self.limit() / DIRECTORIES_DIVISOR;
         let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= max);
-        self.directories.fetch_update(Relaxed, Relaxed, raised).is_ok()
+        self.directories.try_update(Relaxed, Relaxed, raised).is_ok()
     }
 
     pub(crate) fn drop_directory(&self, bytes: u64) {
@@ -611,7 +611,7 @@ impl Budget {
     /// exceed `max`, or if readers pin too much memory.
     pub(crate) fn begin_writing(&self, bytes: u64, max: u64) -> bool {
         let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= max);
-        self.may_pin_more() && self.writing.fetch_update(Relaxed, Relaxed, raised).is_ok()
+        self.may_pin_more() && self.writing.try_update(Relaxed, Relaxed, raised).is_ok()
     }
 
     /// Registers `bytes` of a replicated value that has already arrived and only needs to be
@@ -654,11 +654,11 @@ impl Budget {
 
     fn try_charge(&self, bytes: u64, ceiling: u64) -> bool {
         #[cfg(test)]
-        if self.fail_countdown.fetch_update(Relaxed, Relaxed, |n| n.checked_sub(1)) == Ok(1) {
+        if self.fail_countdown.try_update(Relaxed, Relaxed, |n| n.checked_sub(1)) == Ok(1) {
             return false;
         }
         let raised = |used: u64| used.checked_add(bytes).filter(|&sum| sum <= ceiling);
-        self.used.fetch_update(Relaxed, Relaxed, raised).is_ok()
+        self.used.try_update(Relaxed, Relaxed, raised).is_ok()
     }
 }
 

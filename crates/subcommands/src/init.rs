@@ -173,12 +173,13 @@ impl Cluster {
         let password = first_password(&self.admin_password)
             .context("admin.password is empty: write the administrator's password into it")?;
         let configuration = self.plan.configuration(host, &self.seeds);
+        let digest = hex::encode(Sha256::digest(password));
         Ok(named([
             (CONFIG_FILE, protections::apply(&self.protections, &configuration)),
             ("tls.crt", certificate),
             ("tls.key", key),
             (SECRET_FILE, self.secret.clone()),
-            ("users.acl", format!("user {ADMIN} on #{:x} role=admin\n", Sha256::digest(password))),
+            ("users.acl", format!("user {ADMIN} on #{digest} role=admin\n")),
             (ADMIN_PASSWORD_FILE, self.admin_password.clone()),
         ]))
     }

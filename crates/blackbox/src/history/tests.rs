@@ -46,7 +46,7 @@ fn check_agrees_with_brute_force_search() {
             let end = start + 1 + numbers.below(6);
             let writes = operations.iter().filter(|it| it.kind == Kind::Write).count();
             if numbers.below(2) == 0 {
-                let end = Some(end).filter(|_| numbers.below(4) > 0);
+                let end = (numbers.below(4) > 0).then_some(end);
                 operations.push(operation(Kind::Write, value, start, end));
             } else {
                 let seen = numbers.below(u64::try_from(writes).unwrap() + 1);

@@ -68,7 +68,7 @@ impl RebuildDelay {
 
     /// Makes the poll at `now` await a member that may be lost without the leader knowing yet.
     pub(super) fn note_unheard(&mut self, now: Instant) {
-        self.unheard_at = Some(now).filter(|_| !self.delay.is_zero());
+        self.unheard_at = (!self.delay.is_zero()).then_some(now);
     }
 
     /// Records a member's load report, if a decision is waiting for it.

@@ -137,7 +137,7 @@ impl SlotLog {
             && let Some(last) = pending.operations.back()
         {
             // Fast path: there is almost always exactly one.
-            return Operations::from_buf([last.operation.clone()]);
+            return Operations::from([last.operation.clone()]);
         }
         let mut len = 0;
         let operations = pending.operations.iter().map(|entry| &entry.operation);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Epoch, Generation, MapIdx, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
 use crate::replication::effect_buffer::EffectBytes;
@@ -44,7 +44,7 @@ impl Operation {
 }
 
 /// Consecutive operations, usually just one.
-pub(crate) type Operations = SmallVec<[Operation; 1]>;
+pub(crate) type Operations = SmallVec<Operation, 1>;
 
 impl Encode for Operations {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -196,7 +196,8 @@ impl Decode for Message {
             form::NEXT => {
                 let (slot, [epoch, sid, seq, commit, clock_us, version]) = decode_fixed(reader)?;
                 let epoch = Epoch(epoch);
-                let operations = smallvec![Operation { epoch, effect: Decode::decode(reader)? }];
+                let operations =
+                    SmallVec::from([Operation { epoch, effect: Decode::decode(reader)? }]);
                 let (prev, stamp) =
                     (Position { epoch, seq: Seq(seq) }, Stamp { clock_us, version });
                 let commit = Seq(commit);
@@ -224,8 +225,8 @@ fn encode_fixed<const COUNT: usize>(
     let mut bytes = [0; 64];
     bytes[0] = form;
     bytes[1..3].copy_from_slice(&slot.number().to_le_bytes());
-    for (place, number) in bytes[3..].chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (place, number) in bytes[3..].as_chunks_mut().0.iter_mut().zip(numbers) {
+        *place = number.to_le_bytes();
     }
     out.extend_from_slice(&bytes[..3 + 8 * COUNT]);
 }
@@ -512,11 +513,11 @@ mod tests {
             stamp: Stamp { clock_us: 1 << 50, version: u64::MAX - 1 },
         };
         let bodies = [
-            (replicate(3, smallvec![operation(3)]), form::NEXT),
-            (replicate(4, smallvec![operation(4)]), form::ANY),
-            (replicate(3, smallvec![operation(2)]), form::ANY),
-            (replicate(3, smallvec![operation(3), operation(3)]), form::ANY),
-            (replicate(3, smallvec![]), form::ANY),
+            (replicate(3, SmallVec::from([operation(3)])), form::NEXT),
+            (replicate(4, SmallVec::from([operation(4)])), form::ANY),
+            (replicate(3, SmallVec::from([operation(2)])), form::ANY),
+            (replicate(3, SmallVec::from([operation(3), operation(3)])), form::ANY),
+            (replicate(3, SmallVec::new()), form::ANY),
             (Body::Ack { epoch: Epoch(1 << 33), sid: 1, seq: Seq(u64::MAX) }, form::ACK),
             (Body::GaveUp { sid: 2 }, form::ANY),
         ];

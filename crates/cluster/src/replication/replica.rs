@@ -108,7 +108,7 @@ pub(super) enum Retained {
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub(super) struct Primary {
-    pub(super) followers: SmallVec<[Follower; 1]>,
+    pub(super) followers: SmallVec<Follower, 1>,
     /// False only if there is no transfer target, no backup that gave up and no migration step. A
     /// write then reads none of the fields below.
     pub(super) is_changing: bool,
@@ -200,7 +200,7 @@ pub(super) struct Transfer {
     /// Whether the target has been told. Until then the transfer is queued, and sends nothing.
     pub(super) is_started: bool,
     /// The ranges that the target lacks, with the next to send at the end.
-    pub(super) unsent: SmallVec<[ScanRange; 1]>,
+    pub(super) unsent: SmallVec<ScanRange, 1>,
     /// The cursor from which the target's entries await their comparison.
     pub(super) compared: u64,
     /// When digests were requested that have not arrived yet.

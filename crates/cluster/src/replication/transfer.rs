@@ -64,7 +64,7 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         self.review_comparing();
-        let mut transferring = SmallVec::<[usize; 32]>::new();
+        let mut transferring = SmallVec::<usize, 32>::new();
         self.transferring.list(&mut transferring);
         // Resume where the last call stopped. Transfers to an unresponsive target keep restarting
         // and must not starve the others.

@@ -115,7 +115,7 @@ impl ProcessMemory for Account {
         let wanted = len.saturating_add(len / STEP_DIVISOR).min(self.available()).max(len) as u64;
         let capacity = self.capacity();
         let raised = |all: u64| (all - before).checked_add(wanted).filter(|it| *it <= capacity);
-        let is_granted = self.reserved.fetch_update(Relaxed, Relaxed, raised).is_ok();
+        let is_granted = self.reserved.try_update(Relaxed, Relaxed, raised).is_ok();
         RESERVED.set(if is_granted { wanted } else { before });
         is_granted
     }

@@ -73,5 +73,5 @@ impl PemFile {
 /// Reads a PEM file, with plain line ends. Text outside its sections may have any encoding.
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     let text = read_lossy(path)?;
-    Ok(lines(&text).flat_map(|(_, line)| line.bytes().chain([b'\n'])).collect())
+    Ok(lines(&text).flat_map(|(_, line)| line.bytes().chain(*b"\n")).collect())
 }

@@ -5,7 +5,7 @@ use ringhold_shard::messaging::events::{DEL, Event, SET};
 use ringhold_shard::observer::KeyOutcome;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group, Routing, Steps};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::keys::internal;
 use super::strings::bitfields;
@@ -74,7 +74,7 @@ impl Facts<'_> {
         })
     }
 
-    pub(super) fn events(&self, outcome: KeyOutcome) -> SmallVec<[Event; 3]> {
+    pub(super) fn events(&self, outcome: KeyOutcome) -> SmallVec<Event, 3> {
         let (command, is_deleted) = (self.id.command(), outcome == KeyOutcome::Deleted);
         let class = match command.group {
             _ if self.id == CommandId::Sort => b'l',
@@ -93,11 +93,11 @@ impl Facts<'_> {
             _ => {
                 return self
                     .string_or_key_event(outcome)
-                    .map_or_else(|| outcome.events().into(), |it| smallvec![it]);
+                    .map_or_else(|| outcome.events().into(), |it| SmallVec::from([it]));
             }
         };
         if is_deleted && command.routing == Routing::MultiStep(Steps::Gather) {
-            return smallvec![DEL];
+            return SmallVec::from([DEL]);
         }
         let names =
             [self.collection_event()].into_iter().chain(self.later_events().iter().copied());

@@ -253,7 +253,7 @@ fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
     let mut is_cached = false;
     let mut idx = 3;
     while idx < call.args.len() {
-        let mut arg = SmallVec::<[u8; 16]>::from_slice(call.args.get(idx));
+        let mut arg = SmallVec::<u8, 16>::from(call.args.get(idx));
         arg.make_ascii_lowercase();
         // `NX` and `XX` may be repeated, but `IFEQ` may not, and they exclude each other.
         let is_compatible = |wanted| [Condition::Always, wanted].contains(&options.condition);

@@ -120,7 +120,7 @@ impl Blocked {
         self.pending.clear();
         self.key = match plan {
             Plan::Together => None,
-            Plan::FirstThenAll => Some(0).filter(|_| !self.attempt.has_slept),
+            Plan::FirstThenAll => (!self.attempt.has_slept).then_some(0),
             Plan::EachKey => {
                 self.pending.extend(1..self.key_count);
                 Some(0)

@@ -170,8 +170,7 @@ impl ConnectionState {
         let namespace = queue.and_then(|queue| queue.selected).unwrap_or(self.namespace);
         self.check(id, args, namespace, if queue.is_some() { "multi" } else { "toplevel" }, node)?;
         let is_client = self.is_authenticated && !self.record.is_internal();
-        let (imports, import) =
-            (Some(&node.users.imports).filter(|_| is_client), self.login.import);
+        let (imports, import) = (is_client.then_some(&node.users.imports), self.login.import);
         imports.map_or(Ok(()), |it| it.check(import, (id, args), namespace))?;
         let mut has_script = id.runs_script();
         if let Some(queue) = queue.filter(|_| id == CommandId::Exec) {

@@ -35,8 +35,7 @@ pub(super) fn record(id: CommandId, args: Args<'_>, slot: Slot, node: &NodeState
 /// Returns the slot in which the command is likely to stay.
 pub(super) fn take(id: CommandId, args: Args<'_>, node: &NodeState) -> Option<Slot> {
     let script = cached_script(id, args, node)?;
-    let hint =
-        script.slot_hint.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(ONE_USE)).ok()?;
+    let hint = script.slot_hint.try_update(Relaxed, Relaxed, |it| it.checked_sub(ONE_USE)).ok()?;
     let place = u16::try_from(hint % ONE_USE).ok()?;
     Slot::new(place).or_else(|| Some(Slot::of_key(args.get((place - SLOTS).into()))))
 }

@@ -48,7 +48,7 @@ impl Requester {
 #[derive(Debug)]
 pub(super) enum Unfinished {
     /// An executed write whose commit has ticket `number`. The requester does the timing out.
-    Commit { number: u32, reply: SmallVec<[u8; 16]>, delegated_at: Option<u64> },
+    Commit { number: u32, reply: SmallVec<u8, 16>, delegated_at: Option<u64> },
     /// A session and the reply bytes that it has produced so far.
     Session(Box<Session>, Vec<u8>),
 }

@@ -302,7 +302,7 @@ impl<'a> Pass<'a> {
         }
         if session.state.is_monitor() {
             // No line may overtake the reply to `MONITOR`.
-            let out = Some(&mut self.buffer.output.bytes).filter(|_| !session.awaits_replies());
+            let out = (!session.awaits_replies()).then_some(&mut self.buffer.output.bytes);
             let next = monitor::feed(&mut session.state, out, &self.env);
             session.poll_at = session.poll_at.into_iter().chain(next).min();
         }

@@ -233,7 +233,7 @@ impl PeerSessions {
             );
         if is_one_write {
             let delegated_at = session.state.peer().and_then(|it| it.delegated_at);
-            let reply = SmallVec::from_slice(reply);
+            let reply = SmallVec::from(reply);
             self.insert(
                 to,
                 Unfinished::Commit { number: pending.first_ticket, reply, delegated_at },

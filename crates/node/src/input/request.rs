@@ -38,7 +38,7 @@ pub(crate) struct Request<'a> {
     footprint: OnceCell<Footprint>,
 }
 
-pub(crate) type Keys<'a> = SmallVec<[(NamespaceId, Cow<'a, [u8]>); 2]>;
+pub(crate) type Keys<'a> = SmallVec<(NamespaceId, Cow<'a, [u8]>), 2>;
 
 /// The entries that a request touches.
 #[derive(Debug)]

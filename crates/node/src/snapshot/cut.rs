@@ -150,9 +150,9 @@ impl Cursor {
             self.sources = sources.filter(|it| !it.is_empty()).ok_or(StepError::Unavailable)?;
         } else {
             let mut statuses = Vec::new();
-            for pair in strings.chunks_exact(2) {
-                statuses.push(Status::from_bytes(pair[0]).map_err(|_| StepError::Spoiled)?);
-                round.pages.extend_from_slice(pair[1]);
+            for [status, page] in strings.as_chunks().0 {
+                statuses.push(Status::from_bytes(status).map_err(|_| StepError::Spoiled)?);
+                round.pages.extend_from_slice(page);
             }
             if !self.sources.iter().all(|source| statuses.iter().any(|it| it.source == *source)) {
                 return Err(StepError::Spoiled);

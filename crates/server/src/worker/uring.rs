@@ -91,7 +91,7 @@ impl UringBatch {
         self.reading = 0;
         self.received.clear();
         let Some(ring) = self.ring.as_mut().filter(|_| left > 1) else { return };
-        let buffers = self.buffers.chunks_exact_mut(RECEIVED_LEN);
+        let buffers = self.buffers.as_chunks_mut::<RECEIVED_LEN>().0.iter_mut();
         self.received = ring.receive(ready.iter().take(left).zip(buffers).map(|(idx, buffer)| {
             let socket =
                 connections.get(*idx).filter(|one| one.only_needs_read()).map(|connection| {
@@ -99,7 +99,7 @@ impl UringBatch {
                     connection.queueing = Queueing::Batched;
                     connection.stream.descriptor()
                 });
-            (socket, buffer)
+            (socket, buffer.as_mut_slice())
         }));
     }
 

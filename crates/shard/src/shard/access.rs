@@ -26,7 +26,7 @@ pub struct Access<'c> {
     shards: &'c Shards,
     /// Shards that stay locked for the whole command, in ascending order. If empty, each key locks
     /// its shard separately.
-    held: SmallVec<[(usize, WriteGuard<'c>); 1]>,
+    held: SmallVec<(usize, WriteGuard<'c>), 1>,
     /// Selects the slots of a keyless command. `None` means all slots for which this member is the
     /// primary.
     slot_walk: Option<SlotWalk<'c>>,
@@ -91,7 +91,7 @@ impl<'c> Access<'c> {
     #[inline]
     pub fn holding_slot(shards: &'c Shards, slot: Slot) -> Self {
         let idx = shards.shard_of(slot);
-        let held = SmallVec::from_buf([(idx, shards.write(idx))]);
+        let held = SmallVec::from([(idx, shards.write(idx))]);
         Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 

@@ -524,7 +524,7 @@ impl Effect<'_> {
 
 /// The changes of an operation. There is nearly always one and its record, except in state
 /// transfers.
-pub(crate) type Effects<'a> = SmallVec<[Effect<'a>; 2]>;
+pub(crate) type Effects<'a> = SmallVec<Effect<'a>, 2>;
 
 /// Decodes an effect into the slot's clock at execution and the list of changes.
 ///

@@ -72,7 +72,7 @@ pub fn read_keys(
     let mut shard_set = ShardSet::default();
     keys.iter().for_each(|key| shard_set.insert(shards.shard_of(key.at.slot)));
     let (mut locks, mut lock_of) =
-        (smallvec::SmallVec::<[_; BLOCK_LEN]>::new(), [0_u16; SHARDS_MAX as usize]);
+        (smallvec::SmallVec::<_, BLOCK_LEN>::new(), [0_u16; SHARDS_MAX as usize]);
     for (shard_idx, lock) in shard_set.iter().zip(0..) {
         locks.push(shards.read(shard_idx));
         lock_of[shard_idx] = lock;

@@ -144,7 +144,7 @@ fn is_dead(map: &Map, member: Member) -> bool {
 struct Record {
     number: u64,
     slot: Slot,
-    reply: SmallVec<[u8; 16]>,
+    reply: SmallVec<u8, 16>,
 }
 
 impl Record {
@@ -217,7 +217,7 @@ impl Records {
         let log = &mut self.logs[idx];
         // A transfer can bring a record twice.
         let Err(at) = log.search(number) else { return };
-        let record = Record { number, slot, reply: SmallVec::from_slice(reply) };
+        let record = Record { number, slot, reply: SmallVec::from(reply) };
         self.len += record.len();
         if at == log.records.len() {
             log.records.push_back(record);

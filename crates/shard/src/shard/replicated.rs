@@ -74,7 +74,7 @@ pub(super) struct Replication {
     /// Time of the current call.
     now: Instant,
     /// The atomic batches being executed, in slot order.
-    steps: SmallVec<[AtomicBatch; 1]>,
+    steps: SmallVec<AtomicBatch, 1>,
     clocks: Clocks,
     content_types: Arc<ContentTypes>,
     /// The acknowledgment modes of all non-strict namespaces.

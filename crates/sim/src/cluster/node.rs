@@ -168,7 +168,6 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Returns a factory for the processes of a host.
-    #[must_use]
     pub(crate) fn into_factory(self) -> Factory {
         Box::new(move |birth| Box::new(Node::new(birth, &self)))
     }

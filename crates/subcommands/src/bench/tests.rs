@@ -169,7 +169,7 @@ fn write_digits_matches_zero_padded_formatting() {
             assert_eq!(zeros, format!("{number:0width$}").as_bytes());
         }
     }
-    let mut one = [b'0'];
+    let mut one = *b"0";
     write_digits(&mut one, 7);
     assert_eq!(one, *b"7");
 }

@@ -109,7 +109,7 @@ fn probe(node: &Client, detected: &mut Option<Client>, database: &str) -> anyhow
         return Ok(Probe::Failed { grace: Duration::ZERO });
     };
     let problem: Problem = response.json().unwrap_or_default();
-    *detected = Some(client).filter(|_| problem.code != "tls-required");
+    *detected = (problem.code != "tls-required").then_some(client);
     if response.status == 200 {
         return Ok(Probe::Passed);
     }

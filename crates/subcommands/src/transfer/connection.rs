@@ -48,7 +48,7 @@ impl Reply {
 
     /// Returns the value after `name` in an array of names and values.
     pub(super) fn property(&self, name: &str) -> Option<&Self> {
-        let mut pairs = self.elements().chunks_exact(2);
+        let mut pairs = self.elements().as_chunks::<2>().0.iter();
         pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
     }
 

@@ -152,7 +152,7 @@ fn read_keys(
     commands.extend(keys.iter().flat_map(|key| names.map(|name| encoded(&[name, key]))));
     let (sent_ms, database) = (sink.unix_ms(), server.connection.database);
     let replies = server.run_idempotent(&commands, &sink.job().pacer)?;
-    for (key, pair) in keys.iter().zip(replies[1..].chunks_exact(2)) {
+    for (key, pair) in keys.iter().zip(replies[1..].as_chunks::<2>().0) {
         ensure!(
             !pair.iter().any(|reply| reply.has_code(&["ERR unknown command"])),
             "the source lacks DUMP or PTTL: import an RDB file"

@@ -126,8 +126,8 @@ impl Verifier {
         let commands = batch.iter().flat_map(|it| names.map(|name| encoded(&[name, &it.key])));
         let replies = self.target.run_idempotent(&Vec::from_iter(commands), &self.job.pacer)?;
         let now_ms = self.unix_ms();
-        for (original, pair) in batch.iter().zip(replies.chunks_exact(2)) {
-            let outcome = original.compare([&pair[0], &pair[1]], now_ms);
+        for (original, pair) in batch.iter().zip(replies.as_chunks::<2>().0) {
+            let outcome = original.compare(pair.each_ref(), now_ms);
             self.job.report.record(original.database, &original.key, outcome);
         }
         Ok(())

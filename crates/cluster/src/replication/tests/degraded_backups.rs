@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringhold_types::id::{Epoch, Generation, Incarnation, MapIdx, Member, Seq};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::super::{
     Additions, ApplyError, Digest, Executed, OUT_OF_MEMORY_TIMEOUT, Outbox, Phase, Proposal,
@@ -221,7 +221,7 @@ fn backup_without_memory_waits_and_then_gives_up() {
         epoch,
         sid,
         prev: Position { epoch: if from == 0 { Epoch(0) } else { epoch }, seq: Seq(from) },
-        operations: smallvec![Operation { epoch, effect: EffectBytes::from(vec![1]) }],
+        operations: SmallVec::from([Operation { epoch, effect: EffectBytes::from(vec![1]) }]),
         commit: Seq(0),
         stamp: Stamp::default(),
     };
@@ -234,7 +234,7 @@ fn backup_without_memory_waits_and_then_gives_up() {
     let start = Body::TransferStart { epoch, generation: Generation(1), sid, ver, transfer_id };
     assert_eq!(send(0, true, start), None);
     let done =
-        Body::TransferDone { sid, number: 1, base, tail: smallvec![], stamp: Stamp::default() };
+        Body::TransferDone { sid, number: 1, base, tail: SmallVec::new(), stamp: Stamp::default() };
     let ack = |seq| Some(Body::Ack { epoch, sid, seq: Seq(seq) });
     assert_eq!(send(1, true, done), ack(0));
     assert_eq!(send(2, false, replicate(0)), ack(0), "the operation was not applied");

@@ -231,7 +231,7 @@ async fn explain_state(state: &State, map: &Map, assessment: &Assessment) -> Str
 async fn hottest_key(state: &State, slot: Slot) -> String {
     let reported =
         state.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
-    let mut rows = reported.chunks_exact(6);
+    let mut rows = reported.as_chunks::<6>().0.iter();
     let slot_of = |row: &[Vec<u8>]| state.slot_of(&String::from_utf8_lossy(&row[2]), &row[3]);
     let key = rows.find_map(|row| (slot_of(row) == slot).then(|| &row[3]));
     key.map_or_else(String::new, |key| {

@@ -186,8 +186,7 @@ type KeyRates = BTreeMap<QualifiedKey, [f64; 2]>;
 fn merge_hot_keys(report: &[Vec<u8>]) -> [KeyRates; 2] {
     let text = |word| std::str::from_utf8(word).unwrap_or_default();
     let mut keys = [KeyRates::new(), KeyRates::new()];
-    for row in report.chunks_exact(6) {
-        let [_, by, namespace, key, rates @ ..] = row else { continue };
+    for [_, by, namespace, key, rates @ ..] in report.as_chunks::<6>().0 {
         let name = QualifiedKey { namespace: text(namespace).to_owned(), key: key.clone() };
         let sums = keys[usize::from(by == b"bytes")].entry(name).or_default();
         sums.iter_mut()

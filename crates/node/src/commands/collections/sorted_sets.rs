@@ -82,7 +82,7 @@ pub(crate) fn zincrby(call: &mut Call<'_, '_>) -> CommandResult {
 fn add(call: &mut Call<'_, '_>, mut options: AddOptions) -> CommandResult {
     let members = options.parse(call.args.from(2))?;
     let scores = members.pairs().map(|(text, _)| score::parse(text));
-    let scores = scores.collect::<Option<SmallVec<[f64; 4]>>>().ok_or(NOT_FLOAT)?;
+    let scores = scores.collect::<Option<SmallVec<f64, 4>>>().ok_or(NOT_FLOAT)?;
     call.edit_collection(1, Kind::SortedSet, &mut |set, task| {
         // A repeated member sees the score that this command has given it.
         let (mut written, mut count, mut new) = (BTreeMap::new(), 0, None);

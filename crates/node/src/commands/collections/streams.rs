@@ -66,10 +66,10 @@ fn bad_options(args: Args<'_>) -> Failure {
 impl Task<'_> {
     /// Replies with the ID of an entry.
     fn stream_id(&mut self, id: StreamId) -> CommandResult {
-        let (mut text, mut digits) = (SmallVec::<[u8; 64]>::new(), itoa::Buffer::new());
-        text.extend_from_slice(digits.format(id.ms).as_bytes());
+        let (mut text, mut digits) = (SmallVec::<u8, 64>::new(), itoa::Buffer::new());
+        text.extend(digits.format(id.ms).as_bytes());
         text.push(b'-');
-        text.extend_from_slice(digits.format(id.seq).as_bytes());
+        text.extend(digits.format(id.seq).as_bytes());
         self.bulk(&text)
     }
 }

@@ -109,7 +109,7 @@ fn walk_slot(
     let (mut count, mut is_done) = (0, false);
     let rest = access.visit(slot, |shard| {
         let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
-        let mut entries = SmallVec::<[EntryRef<'_>; 2]>::new();
+        let mut entries = SmallVec::<EntryRef<'_>, 2>::new();
         while let Some(at) = next.filter(|_| !is_done) {
             // Scan one hash fragment at a time so as not to overshoot.
             next = shard.store().scan(namespace, slot, at, 1, clock, |entry| entries.push(entry));

@@ -224,7 +224,7 @@ fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &
         let texts = [
             ("name", Some(argument.name.as_str())),
             ("type", Some(argument.kind.name())),
-            ("display_text", Some(argument.name.as_str()).filter(|_| !is_group)),
+            ("display_text", (!is_group).then_some(argument.name.as_str())),
             ("token", argument.token),
         ];
         let texts = texts.iter().filter_map(|(field, text)| Some((field, (*text)?)));

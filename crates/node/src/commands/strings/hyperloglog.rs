@@ -36,7 +36,7 @@ thread_local! {
 
 /// `PFADD key [element …]`
 pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
-    let added: SmallVec<[_; 4]> = call.args.from(2).values().map(register_of).collect();
+    let added: SmallVec<_, 4> = call.args.from(2).values().map(register_of).collect();
     let mut is_changed = false;
     call.edit_string(1, ValueType::String, &mut |value| {
         add(value, &added).inspect(|write| is_changed = !matches!(write, Write::Nothing))

@@ -63,7 +63,7 @@ pub(super) struct Drafted {
     pub(super) draft: Draft,
     pub(super) timing: Timing,
     /// Bytes by which the values of each namespace grow.
-    growths: SmallVec<[(NamespaceId, u64); 1]>,
+    growths: SmallVec<(NamespaceId, u64), 1>,
 }
 
 /// Makes the coordinator give up its attempt, so that the program is sent again.
@@ -141,7 +141,7 @@ pub(super) fn draft(
     call: &mut Call<'_, '_>,
 ) -> Result<Drafted, Failure> {
     let (mut draft, mut replies_len) = (Draft::default(), 0);
-    let mut growths = SmallVec::<[(NamespaceId, u64); 1]>::new();
+    let mut growths = SmallVec::<(NamespaceId, u64), 1>::new();
     let mut valid_until_ms = u64::MAX;
     for (number, made) in (0..).zip(calls) {
         let (parsed, namespace) = (Parsed::of(&made.command)?, made.namespace);

@@ -67,7 +67,7 @@ pub(super) fn of_one_slot(slot: Slot, call: &mut Call<'_, '_>) -> Result<Reading
     let epoch = call.access.read(slot, |shard| Some(shard.replicas()?.epoch(slot)));
     let epoch = epoch.ok_or(Failure::SYNTAX)?;
     let version = call.access.write(slot, |shard, _| *shard.last_version_mut(slot));
-    let timing = Extension(Some(timing).filter(|_| !calls.is_empty()));
+    let timing = Extension((!calls.is_empty()).then_some(timing));
     Ok(Reading { draft, epoch, version, timing })
 }
 

@@ -304,7 +304,7 @@ impl<'a> Executor<'a, '_> {
         let is_final =
             is_recorded || self.state.recorded_request().is_some() || self.request.id.is_some();
         let key = self.hashed_key().filter(|_| !is_final);
-        let mut points = SmallVec::<[(Slot, Seq); 1]>::new();
+        let mut points = SmallVec::<(Slot, Seq), 1>::new();
         for &slot in slots {
             let confirmed = namespace
                 .and_then(|_| access.write(slot, |it, _| it.confirm(slot, namespace, now)));

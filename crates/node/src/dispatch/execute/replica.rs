@@ -43,7 +43,7 @@ impl Executor<'_, '_> {
         });
         let access = &mut Access::holding_slot(shards, slot);
         let shard = access.held(slot).expect("the shard is locked");
-        let mut hits = SmallVec::<[_; 1]>::new();
+        let mut hits = SmallVec::<_, 1>::new();
         for key in keys {
             let found = (key.at.slot == slot).then(|| shard.peek_as_backup(key, now)).flatten();
             let Lookup::Hit(entry) = found.ok_or(Stop::PassOn)? else { continue };

@@ -43,7 +43,7 @@ fn check(
     let node = &NodeState { has_replica_reads: true, ..new_node(now) };
     let (map, backup) = replicated_map();
     let view = view_of(&map, if on == On::Primary { FIRST_MEMBER } else { backup });
-    let view = Some(&*view).filter(|_| on != On::Standalone);
+    let view = (on != On::Standalone).then_some(&*view);
     let state = &mut ConnectionState::new(
         ClientEntry::new(1, "a:1".into(), "b:2".into(), now.unix()).into(),
     );

@@ -31,7 +31,7 @@ pub(super) struct SlotIndex {
 #[derive(Debug, Default)]
 struct SlotRequests {
     /// Their first tickets, oldest first.
-    tickets: SmallVec<[u32; 4]>,
+    tickets: SmallVec<u32, 4>,
     /// Whether one may be with another member, or may be sent to one.
     has_forwarded: bool,
     /// Whether one may be an unrecorded read that this member has executed.

@@ -66,7 +66,7 @@ impl Broker {
         // The caller may have read its clock before a long request.
         let lag_us = u64::try_from(state.now.since(now.instant).as_micros()).unwrap_or(0);
         let deadline_us =
-            Some(now.unix_micros + lag_us + ARRIVAL_TIME_US).filter(|_| publication.has_payloads);
+            publication.has_payloads.then_some(now.unix_micros + lag_us + ARRIVAL_TIME_US);
         for (idx, message) in (0..).zip(&publication.messages) {
             let position = Position { idx, ..first };
             for &member in &publication.recipients {

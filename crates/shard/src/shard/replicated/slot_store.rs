@@ -63,7 +63,7 @@ impl ReplicaStore<'_, '_> {
             let namespace_len = self.shard.namespace_bytes_needed(*namespace);
             return self.shard.backup_bytes_needed(slot, 1, len).saturating_add(namespace_len);
         }
-        let mut namespaces = SmallVec::<[NamespaceId; 4]>::new();
+        let mut namespaces = SmallVec::<NamespaceId, 4>::new();
         let (mut written, mut growth) = (0, 0);
         for change in changes {
             if let Effect::Collection(effect) = change {

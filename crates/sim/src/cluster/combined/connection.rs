@@ -176,7 +176,7 @@ impl<A: Application> Connection<A> {
                 format!("{request:?}: {}", reply.bytes.escape_ascii()),
             ));
         }
-        self.application.finish(request, Some(reply).filter(|_| !has_failed), ledger);
+        self.application.finish(request, (!has_failed).then_some(reply), ledger);
     }
 }
 
