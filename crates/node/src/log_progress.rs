@@ -12,14 +12,16 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::{LogChange, LogStatus};
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::write_log::{Brake, LogState, Scope};
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::telemetry::lock;
 
-/// A write that takes this long counts as a stall.
-pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
+/// Writes wait while a crash would undo a change of this age. The rest of the promised second is
+/// for the review, and for a report to reach the primary.
+const UNSAFE_TIME_MAX: Duration = Duration::from_millis(900);
 /// A log that has been stalled for this long beside a current one is behind.
 const BEHIND_TIME: Duration = Duration::from_secs(1);
 /// After this long, a disk counts as failed.
@@ -60,12 +62,17 @@ pub(crate) struct Progress {
     /// The point that the transactions in this log need to become stable.
     pub(crate) wanted: u64,
     pub(crate) writing_since: Option<Instant>,
-    /// Whether the last write was slow or had failed before.
+    /// The end of the last sync point that is on the disk.
+    pub(crate) unsynced_since: Option<Instant>,
+    /// The start of the oldest section that a replay would leave out for its transactions.
+    pub(crate) unconfirmed_since: Option<Instant>,
+    /// Whether the last write was late or had failed before.
     pub(crate) is_lagging: bool,
     pub(crate) error: Option<String>,
     /// The newest map that a shard may have applied.
     pub(crate) map_idx: MapIdx,
     stalled_since: Option<Instant>,
+    is_stall_long: bool,
     is_left_behind: bool,
     sent: Option<(LogChange, Instant)>,
 }
@@ -124,7 +131,7 @@ impl LogProgress {
             scope: if progress.is_started { progress.scope } else { Scope::Off },
             files_len: progress.files_len,
             is_compacting: progress.is_compacting,
-            is_stalled: progress.stalled_since.is_some() || progress.has_lost_records,
+            is_stalled: progress.is_stall_long || progress.has_lost_records,
             error: progress.error.clone(),
         }
     }
@@ -170,14 +177,17 @@ impl LogProgress {
             return None;
         }
         let record = view.map.write_log(view.me);
+        let is_late = self.state.backlog_len() > 0 && is_overdue(progress.unsynced_since, now);
+        let is_stuck = progress.error.is_some() || is_late;
+        let is_unconfirmed = is_overdue(progress.unconfirmed_since, now);
         let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
-        let is_stuck = progress.error.is_some() || write_time >= STALL_TIME;
         let has_failed = progress.error.is_some() || write_time >= FAILURE_TIME;
         let stall_time = progress.note_stall(is_stuck, now);
+        progress.is_stall_long = stall_time >= Some(BEHIND_TIME);
         let is_unwell = stall_time.is_some() || !progress.is_whole;
         let cover = if is_unwell { Cover::of(view) } else { Cover::default() };
         let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
-        progress.is_left_behind |= cover.has_any && stall_time >= Some(BEHIND_TIME);
+        progress.is_left_behind |= cover.has_any && progress.is_stall_long;
 
         let backlog_len_max = (limit / BACKLOG_DIVISOR).clamp(BACKLOG_LEN_MIN, BACKLOG_LEN_MAX);
         let is_overflowing = self.state.backlog_len() > GAP_FACTOR * backlog_len_max;
@@ -194,6 +204,9 @@ impl LogProgress {
         } else if has_failed && !cover.has_all {
             Brake::Refuse
         } else if is_stuck || progress.has_lost_records || relies_on_reserve(view) {
+            Brake::Wait
+        } else if is_unconfirmed && !without(Rule::LogConfirmationWait) {
+            mark("log.confirmation-wait");
             Brake::Wait
         } else {
             Brake::OnBacklog
@@ -217,6 +230,11 @@ impl LogProgress {
         progress.sent = Some((change, now));
         Some(Command::WriteLog { by: view.me, change })
     }
+}
+
+/// Returns whether the changes from `since` on have been at risk for too long.
+pub(crate) fn is_overdue(since: Option<Instant>, now: Instant) -> bool {
+    since.is_some_and(|since| now.since(since) >= UNSAFE_TIME_MAX)
 }
 
 /// Returns whether this member serves a slot that a crash would return to the state of a reserve.

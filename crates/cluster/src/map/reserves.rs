@@ -1,8 +1,8 @@
-//! Keeps track of the last write log of slots whose other replicas have none.
+//! Keeps track of the last write log of slots whose other replicas have no current one.
 //!
 //! When a rack loses power, one node can fail first and leave the in-sync sets. If the remaining
 //! replica has a full disk, only the log of the first has the slot. That member stays its *reserve*
-//! until an in-sync member has a whole log. The slot takes no writes meanwhile, so the reserve can
+//! until an in-sync member has a current log. The slot takes no writes meanwhile, so the reserve can
 //! return to the in-sync set if the slot is lost.
 //!
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
@@ -48,14 +48,14 @@ impl Map {
         self.reserves().iter().any(|it| self.is_alive(it.member)) && self.is_unlogged(config)
     }
 
-    pub(super) fn lacks_whole_log(&self, member: Member) -> bool {
-        self.write_log(member).is_some_and(|record| record.status >= LogStatus::Starting)
+    pub(super) fn lacks_current_log(&self, member: Member) -> bool {
+        self.write_log(member).is_some_and(|record| record.status != LogStatus::Current)
     }
 
-    /// Returns whether a crash of the in-sync members would find no whole log of a slot.
+    /// Returns whether a crash of the in-sync members would find no current log of a slot.
     #[must_use]
     pub fn is_unlogged(&self, config: &SlotConfig) -> bool {
-        config.isr.iter().all(|member| self.lacks_whole_log(*member))
+        config.isr.iter().all(|member| self.lacks_current_log(*member))
     }
 
     /// Follows the changes of the in-sync sets since the map `before`.
@@ -96,7 +96,7 @@ impl Map {
                 continue;
             }
             let is_logging =
-                |it: &&Member| self.write_log(**it).is_some() && !self.lacks_whole_log(**it);
+                |it: &&Member| self.write_log(**it).is_some() && !self.lacks_current_log(**it);
             for &member in old.isr.iter().filter(is_logging) {
                 left.entry(member).or_default().insert(slot);
             }

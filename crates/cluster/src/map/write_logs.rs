@@ -202,7 +202,7 @@ impl Map {
     /// Returns whether a change of the map can begin or end a reserve.
     pub(super) fn may_need_reserves(&self) -> bool {
         let mut members = self.version_6.iter().flat_map(|it| it.write_logs.records.keys());
-        !self.reserves().is_empty() || members.any(|member| self.lacks_whole_log(*member))
+        !self.reserves().is_empty() || members.any(|member| self.lacks_current_log(*member))
     }
 
     /// Removes the records of the logs that no slot can return from.

@@ -184,10 +184,12 @@ rules! {
     LogSync,
     /// A lost slot returns from the most complete write log.
     LogRank,
-    /// A slot can return from the log of a member that has left it to members without a whole log.
+    /// A slot can return from the log of a member that has left it to members without a current one.
     LogReserve,
     /// A replay ends before the transactions that another node's log may lack.
     LogCut,
+    /// Writes wait while the transactions before them are unconfirmed for too long.
+    LogConfirmationWait,
     /// A command that relies on the replicas waits until their write logs have caught up.
     LogBeforeMap,
     /// Memory is surveyed only after the snapshots are loaded, and also on nodes that look empty.

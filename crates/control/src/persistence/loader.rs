@@ -150,7 +150,7 @@ impl Task {
     }
 
     /// Waits until the old files cannot be the last copy of a slot: the node's resync has ended,
-    /// and every slot has a whole log. Returns the view, and whether a slot without one was lost.
+    /// and every slot has a current log. Returns the view, and whether one without it was lost.
     fn await_other_copies(&self, mut view: Arc<View>) -> (Arc<View>, bool) {
         let mut has_lost_slots = false;
         while !self.is_canceled() {

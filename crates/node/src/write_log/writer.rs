@@ -21,7 +21,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::file::{Encoder, Generations, Mark, Origin};
-use crate::log_progress::STALL_TIME;
+use crate::log_progress::is_overdue;
 use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
 
@@ -31,8 +31,8 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a write that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
-/// may split a transaction. Otherwise a crash would undo every write since.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// may split a transaction. Otherwise its writes would wait for as long as that lasts.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// A shorter file is not compacted, in bytes.
 pub const COMPACTION_LEN_MIN: u64 = 64 << 20;
 /// Nor is one below the memory in use divided by this, because the scan passes cached entries too.
@@ -82,6 +82,7 @@ struct File {
 #[derive(Debug, Default)]
 struct Flush {
     point: u64,
+    ended_at: Instant,
     backlog_len: u64,
     waived: u64,
 }
@@ -100,7 +101,7 @@ pub struct LogWriter {
     retry_at: Instant,
     sync_at: Instant,
     synced: u64,
-    /// The sections with transactions that a replay would not apply, and when they ended.
+    /// The sections with transactions that a replay would not apply, and when they began.
     unconfirmed: VecDeque<(u64, Instant)>,
     /// The last section with transactions.
     transaction_point: u64,
@@ -165,7 +166,8 @@ impl LogWriter {
     /// Takes the result of the job, or the text of its error.
     pub fn finish(&mut self, result: Result<(), String>, node: &NodeState, now: Instant) {
         let progress = &mut *node.write_log.lock();
-        let is_slow = progress.writing_since.take().is_some_and(|it| now.since(it) >= STALL_TIME);
+        progress.writing_since = None;
+        let is_late = is_overdue(progress.unsynced_since, now);
         let has_failed_before = mem::replace(&mut progress.error, result.err()).is_some();
         if progress.error.is_some() {
             self.retry_at = now.after(RETRY_INTERVAL);
@@ -173,7 +175,8 @@ impl LogWriter {
         }
         match self.job.take().expect("a job has run") {
             Job::Append { .. } => {
-                let Flush { point, backlog_len, waived } = mem::take(&mut self.flush);
+                let Flush { point, ended_at, backlog_len, waived } = mem::take(&mut self.flush);
+                progress.unsynced_since = Some(ended_at);
                 node.write_log.state.remove_backlog(backlog_len);
                 self.scan_share_len = backlog_len / 2;
                 self.synced = point;
@@ -186,7 +189,7 @@ impl LogWriter {
             }
             Job::Remove { .. } => {}
         }
-        progress.is_lagging |= is_slow || has_failed_before;
+        progress.is_lagging |= is_late || has_failed_before;
     }
 
     /// Takes the next step while no job is due.
@@ -247,6 +250,7 @@ impl LogWriter {
         progress.files_len = self.earlier_len + self.file.encoder.len;
         progress.synced = self.synced;
         progress.safe = self.safe_point();
+        progress.unconfirmed_since = self.unconfirmed.front().map(|(_, since)| *since);
         progress.is_lagging
             || progress.requested.max(self.file.base_point.unwrap_or(0)) > self.synced
     }
@@ -265,11 +269,13 @@ impl LogWriter {
 
     /// Ends a sync point, and prepares the append of the records before it.
     fn collect(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {
+        let ended_at = ctx.now.instant;
+        let began_at = *ctx.node.write_log.lock().unsynced_since.get_or_insert(ended_at);
         let (point, sections) = take_sections(ctx);
         let backlog_len = sections.iter().map(|it| it.records.len() as u64).sum();
         for section in sections.iter().filter(|it| it.has_transactions) {
             self.transaction_point = section.point;
-            self.unconfirmed.push_back((section.point, ctx.now.instant));
+            self.unconfirmed.push_back((section.point, began_at));
         }
         let waived = self.waive(confirmed, ctx.now.instant);
         let offset = self.file.encoder.len;
@@ -281,7 +287,9 @@ impl LogWriter {
         let has_news = generations.is_some() || self.has_new_namespaces || waived != self.waived;
         if !is_used || offset > 0 && sections.is_empty() && !has_news {
             self.synced = point;
-            ctx.node.write_log.lock().is_lagging = false;
+            let progress = &mut *ctx.node.write_log.lock();
+            progress.unsynced_since = Some(ended_at);
+            progress.is_lagging = false;
             return;
         }
         let clock_us = ctx.now.unix_micros;
@@ -289,16 +297,16 @@ impl LogWriter {
         let map_idx = ctx.node.write_log.lock().map_idx;
         let last = Mark { point, has_transactions: false, waived, clock_us, wall_ms, map_idx };
         self.encode(sections, generations, last);
-        self.flush = Flush { point, backlog_len, waived };
+        self.flush = Flush { point, ended_at, backlog_len, waived };
         let parts = mem::take(&mut self.file.encoder.parts);
         self.job = Some(Job::Append { number: self.file.number, offset, parts });
     }
 
     /// Returns the point up to which transactions count without a confirmation.
     fn waive(&mut self, confirmed: u64, now: Instant) -> u64 {
-        let is_overdue = |(_, since): &(u64, Instant)| now.since(*since) >= CONFIRMATION_TIMEOUT;
+        let is_expired = |(_, since): &(u64, Instant)| now.since(*since) >= CONFIRMATION_TIMEOUT;
         let is_stuck =
-            self.stuck_at == Some(confirmed) || self.unconfirmed.front().is_some_and(is_overdue);
+            self.stuck_at == Some(confirmed) || self.unconfirmed.front().is_some_and(is_expired);
         self.stuck_at = is_stuck.then_some(confirmed);
         if !is_stuck {
             return self.waived;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_shard::testing::map_of_release;
-use ringhold_shard::write_log::Scope;
+use ringhold_shard::write_log::{Brake, Scope};
 use ringhold_store::entry::Eviction;
 use ringhold_types::time::Duration;
 
@@ -161,7 +161,7 @@ fn every_sync_is_recovered_exactly_beside_compactions() {
 }
 
 #[test]
-fn disk_that_never_catches_up_does_not_put_off_the_compaction() {
+fn disk_that_never_catches_up_does_not_defer_the_compaction() {
     let mut log = Logged::new(World::with_every_type(100, 1000), Scope::All, 0);
     let write = format!("SET k {}", "v".repeat(30_000));
     for _ in 0..2000 {
@@ -171,6 +171,26 @@ fn disk_that_never_catches_up_does_not_put_off_the_compaction() {
     }
     let len: usize = log.files.values().map(Vec::len).sum();
     assert!(log.compactions > 1 && len < 10 << 20, "{len} bytes");
+}
+
+#[test]
+fn writes_wait_before_a_crash_could_undo_more_than_a_second_of_them() {
+    // The writer may have begun the sync, or be held up as by a long script.
+    for is_syncing in [true, false] {
+        let mut log = Logged::protecting();
+        log.write("SET a 1");
+        log.world.replies("SET a 2");
+        log.pass_period();
+        let World { shards, node, now, .. } = &log.world;
+        while is_syncing && !matches!(log.writer.poll(shards, node, *now), WriterStep::Run(_)) {}
+        for (more_ms, brake) in [(300, Brake::Off), (450, Brake::Wait)] {
+            let at = now.instant.after(Duration::from_millis(more_ms));
+            node.write_log.review(&view_of(&map()), node.budget.limit(), at);
+            assert_eq!(node.write_log.state.brake(), brake, "after {more_ms} ms more");
+        }
+        log.sync();
+        assert_eq!(log.world.node.write_log.state.brake(), Brake::Off);
+    }
 }
 
 #[test]

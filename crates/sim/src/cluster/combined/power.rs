@@ -102,7 +102,7 @@ impl Power {
             Action::FillDisk(host) => disks.entry(host).or_default().is_full = true,
             Action::SlowDisk(host) => {
                 disks.entry(host).or_default().delay =
-                    Duration::from_millis(one_of(prng, &[1200, 5000]));
+                    Duration::from_millis(one_of(prng, &[700, 1200, 5000]));
             }
             Action::RepairDisk(host) => {
                 let disk = disks.entry(host).or_default();

@@ -20,7 +20,8 @@ use crate::world::World;
 
 /// The writes that a crash may undo.
 const LOSS_TIME: Duration = Duration::from_secs(1);
-/// The same if a disk or another node has failed just before, so that a point is not confirmed.
+/// How old that second of writes can be if a disk or another node has failed just before. Later
+/// writes wait meanwhile.
 const LOSS_TIME_AFTER_FAULT: Duration = Duration::from_millis(3200);
 
 /// A list, or a string as its only element. A missing key has no elements.
@@ -71,6 +72,15 @@ pub(super) struct KeyHistory {
     pub(super) writes: Vec<(Write, Moment, Option<Moment>)>,
     /// Whether a rename has overlapped a crash, so that the key may have any state of the other.
     pub(super) is_unknown: bool,
+}
+
+impl KeyHistory {
+    /// Returns when a write was acknowledged that began a second after that of write `idx`. No
+    /// crash may undo both.
+    fn outlived_at(&self, idx: usize) -> Option<Moment> {
+        let limit = self.writes[idx].2?.after(LOSS_TIME);
+        self.writes[idx..].iter().find(|(_, sent_at, _)| *sent_at > limit)?.2
+    }
 }
 
 #[derive(Debug, Default)]
@@ -145,8 +155,11 @@ impl Promises {
         let mut current = State::default();
         let mut allowed = vec![State::default()];
         for (idx, (write, sent_at, acknowledged_at)) in history.writes.iter().enumerate() {
+            let outlived_at = history.outlived_at(idx);
             let may_undo = |&(at, loss_time): &(Moment, Duration)| {
-                at >= *sent_at && acknowledged_at.is_none_or(|it| at <= it.after(loss_time))
+                at >= *sent_at
+                    && acknowledged_at.is_none_or(|it| at <= it.after(loss_time))
+                    && outlived_at.is_none_or(|outlived_at| at <= outlived_at)
             };
             let is_overlapped = |(at, _): &(Moment, Duration)| {
                 at >= sent_at && acknowledged_at.is_none_or(|it| *at <= it)
