@@ -18,8 +18,9 @@ pub const EVICT_ALL: &str = "--maxmemory-policy=allkeys-lfu";
 /// Returns the binary that Cargo has built with the profile of this test.
 pub fn exe() -> &'static str {
     static EXE: LazyLock<String> = LazyLock::new(|| {
-        let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("ringhold");
-        assert!(path.exists(), "{} is missing: run `cargo xtask system`", path.display());
+        let test = std::env::current_exe().unwrap();
+        let path = test.ancestors().map(|folder| folder.join("ringhold")).find(|it| it.is_file());
+        let path = path.expect("the binary has been built, as by `cargo xtask system`");
         path.display().to_string()
     });
     &EXE
