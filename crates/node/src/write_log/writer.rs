@@ -25,9 +25,10 @@ use crate::log_progress::is_overdue;
 use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
 
-/// The interval between two syncs. The rest of the promised second is for the disk, and for the
-/// confirmation of transactions.
+/// The interval between two syncs. The rest of the promised second is for the disk.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+/// The same after a transaction across slots, whose confirmation takes several round trips.
+const TRANSACTION_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after a write that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
@@ -210,8 +211,10 @@ impl LogWriter {
             mark("log.compaction");
             self.begin_file(self.file.encoder.len, ctx);
         } else if is_periodic || view.map.wanted_sync_point() > self.synced {
-            self.sync_at = ctx.now.instant.after(SYNC_INTERVAL);
             self.collect(view, confirmed, ctx);
+            let interval =
+                if self.unconfirmed.is_empty() { SYNC_INTERVAL } else { TRANSACTION_SYNC_INTERVAL };
+            self.sync_at = ctx.now.instant.after(interval);
             if is_periodic {
                 self.end_period(ctx);
             }
