@@ -2,8 +2,8 @@
 //!
 //! When a rack loses power, one node can fail first and leave the in-sync sets. If the remaining
 //! replica has a full disk, only the log of the first has the slot. That member stays its *reserve*
-//! until an in-sync member has a current log. The slot takes no writes meanwhile, so the reserve can
-//! return to the in-sync set if the slot is lost.
+//! until an in-sync member has a current log. The slot takes no writes meanwhile, so the reserve
+//! can return to the in-sync set if the slot is lost.
 //!
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
 //! part of it. Its log shows that it has seen that map, in case it crashes before the release.

@@ -184,7 +184,7 @@ rules! {
     LogSync,
     /// A lost slot returns from the most complete write log.
     LogRank,
-    /// A slot can return from the log of a member that has left it to members without a current one.
+    /// A slot can return from the log of a member that has left it to members with no current one.
     LogReserve,
     /// A replay ends before the transactions that another node's log may lack.
     LogCut,

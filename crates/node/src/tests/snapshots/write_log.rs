@@ -165,6 +165,9 @@ fn disk_that_never_catches_up_does_not_defer_the_compaction() {
     let mut log = Logged::new(World::with_every_type(100, 1000), Scope::All, 0);
     let write = format!("SET k {}", "v".repeat(30_000));
     for _ in 0..2000 {
+        // The changes that reach a backup do not wait for its log.
+        let state = &log.world.node.write_log.state;
+        state.set_limits(state.backlog_len_max(), Brake::Off);
         log.world.replies(&write);
         log.pass_period();
         log.step();
