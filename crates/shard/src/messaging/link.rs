@@ -7,11 +7,15 @@
 //!
 //! A sender whose queue overflows drops it. The receiver sees that from the number of the oldest
 //! retained chunk. An idle link sends nothing.
+//!
+//! Timeouts start again when a long request on either member ends. The receiver may then refuse a
+//! chunk as if it were lost, to get it again with the new deadline of its messages.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use ringhold_cluster::busy_periods::BusyPeriods;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -126,6 +130,14 @@ pub(super) struct Link {
     deliveries: VecDeque<Waiting>,
     confirmations: VecDeque<Waiting>,
     is_down: bool,
+    /// The end of the last long request on either member. No timeout starts earlier.
+    pub(super) busy_until: Instant,
+    /// The deadline for messages that follows from it, on the cluster's clock.
+    pub(super) awaited_until_us: u64,
+    /// The replies to the messages in the chunks below this number may have left.
+    abandoned_end: u64,
+    /// Whether the peer accepts [`Record::Awaited`].
+    pub(super) has_version_6: bool,
     /// The chunks that a confirmation has not waited for, until the peer has them and all its
     /// earlier records have arrived.
     bypassed_end: Option<u64>,
@@ -186,6 +198,9 @@ impl Link {
         record.encode(records);
         self.queued_len += records.len() - before;
         self.wants_ack |= !self.knows_interest(now);
+        if self.is_down {
+            self.abandoned_end = self.end();
+        }
         if !matches!(record, Record::Omitted { .. } | Record::SubscriptionKnown { .. }) {
             self.awaited_end = self.end();
         }
@@ -262,8 +277,10 @@ impl Link {
 
     /// Removes and returns a ticket that no longer waits for this link.
     pub(super) fn pop_barrier(&mut self, now: Instant) -> Option<u64> {
-        let is_passed = |it: &mut Waiting| it.end <= self.first || it.until <= now;
+        let until_min = self.busy_until.after(TIMEOUT);
+        let is_passed = |it: &mut Waiting| it.end <= self.first || it.until.max(until_min) <= now;
         if let Some(delivery) = self.deliveries.pop_front_if(is_passed) {
+            self.abandoned_end = self.abandoned_end.max(delivery.end);
             return Some(delivery.ticket);
         }
         let Waiting { ticket, end, .. } = self.confirmations.pop_front_if(is_passed)?;
@@ -286,10 +303,25 @@ impl Link {
 
     fn mark_down(&mut self) {
         (self.is_down, self.may_miss_invalidations) = (true, true);
+        self.abandoned_end = self.end();
+    }
+
+    /// Makes the timeouts start again at `until`, unless the peer has had its time while no member
+    /// was busy.
+    pub(super) fn extend(&mut self, until: Instant, busy: &BusyPeriods, now: Instant) {
+        let oldest = self.pending_since();
+        if oldest.is_some_and(|since| !busy.has_passed(TIMEOUT, since, now)) {
+            self.busy_until = self.busy_until.max(until);
+        }
+    }
+
+    /// Returns whether a chunk has been unacknowledged for `time`.
+    pub(super) fn has_waited(&self, time: Duration, now: Instant) -> bool {
+        self.chunks.front().is_some_and(|oldest| now.since(oldest.created_at) >= time)
     }
 
     fn is_overdue(&self, now: Instant) -> bool {
-        self.chunks.front().is_some_and(|oldest| now.since(oldest.created_at) >= TIMEOUT)
+        self.has_waited(TIMEOUT, now) && now.since(self.busy_until) >= TIMEOUT
     }
 
     /// Probes the peer if chunks are unacknowledged. Returns whether the link has just gone down.
@@ -331,7 +363,9 @@ impl Link {
             wants_resend: std::mem::take(&mut self.wants_resend),
         };
         let mut records = &[][..];
+        let mut awaited = None;
         if self.may_send_chunk() {
+            awaited = self.awaited(header.number);
             let chunk = &mut self.chunks[self.sent_count];
             chunk.is_sealed = true;
             self.sent_count += 1;
@@ -342,12 +376,34 @@ impl Link {
         let mut frame = Vec::with_capacity(size_of::<Header>() + records.len());
         frame.push(LINK_TAG);
         header.encode(&mut frame);
+        if let Some(record) = awaited {
+            record.encode(&mut frame);
+        }
         frame.extend_from_slice(records);
         Some(frame)
     }
 
-    /// Handles a frame from the peer. Frames may be lost, repeated or reordered.
-    pub(super) fn receive(&mut self, frame: &[u8], now: Instant) -> Result<Received, Malformed> {
+    /// Returns the [`Record::Awaited`] that the next chunk needs, given its `number`.
+    fn awaited(&self, number: u64) -> Option<Record> {
+        if !self.has_version_6 {
+            None
+        } else if number < self.abandoned_end {
+            Some(Record::Awaited { until_us: None })
+        } else if self.chunks[self.sent_count].created_at < self.busy_until {
+            Some(Record::Awaited { until_us: Some(self.awaited_until_us) })
+        } else {
+            None
+        }
+    }
+
+    /// Handles a frame from the peer. Frames may be lost, repeated or reordered. A new chunk is
+    /// requested again unless `admit` accepts its records.
+    pub(super) fn receive(
+        &mut self,
+        frame: &[u8],
+        admit: impl FnOnce(&mut [Record]) -> bool,
+        now: Instant,
+    ) -> Result<Received, Malformed> {
         let mut reader = Reader::new(frame.get(1..).unwrap_or_default());
         let header = Header::decode(&mut reader)?;
         if header.ack > self.end() || !(header.first..=header.end).contains(&header.number) {
@@ -363,6 +419,11 @@ impl Link {
         let expected = self.expected.max(oldest);
         while header.number == expected && !reader.is_empty() {
             received.records.push(Record::decode(&mut reader)?);
+        }
+        if !received.records.is_empty() && !admit(&mut received.records) {
+            mark("link.refused");
+            received.records.clear();
+            self.wants_resend = true;
         }
         self.expected = expected.saturating_add((!received.records.is_empty()).into());
         self.wants_resend |= header.number > expected && (header.wants_ack || !reader.is_empty());
@@ -405,7 +466,7 @@ pub fn check_link_frame(frame: &[u8]) -> bool {
     let mut link = Link::default();
     link.push(&Record::Ping, Instant(0));
     link.next_frame();
-    let Ok(received) = link.receive(frame, Instant(0)) else { return false };
+    let Ok(received) = link.receive(frame, |_| true, Instant(0)) else { return false };
     for record in received.records {
         assert_eq!(Record::from_bytes(&record.to_bytes()), Ok(record));
     }

@@ -109,6 +109,12 @@ pub(super) enum Record {
         /// Without the payload.
         message: Message,
     },
+    /// Describes the chunk behind it in one frame, and is no part of that chunk.
+    Awaited {
+        /// The time on the cluster's clock that replaces earlier deadlines of its messages, or
+        /// `None` if their replies have stopped waiting.
+        until_us: Option<u64>,
+    },
 }
 
 encoded_enum!(Record, "record" {
@@ -131,5 +137,6 @@ encoded_enum!(Record, "record" {
     16 => HomeEvent { message },
     17 => Subscribed { number },
     18 => SubscriptionKnown { number },
-    19 => ReaderGone { client }
+    19 => ReaderGone { client },
+    20 => Awaited { until_us }
 });

@@ -29,7 +29,7 @@ fn link_delivers_each_record_once_and_in_order_over_a_bad_network() {
             let mut is_faulty = || step < sent.len() && prng.chance(1, 3);
             network.retain(|(to, frame): &(usize, Vec<u8>)| {
                 if !is_faulty() {
-                    received.extend(links[*to].receive(frame, NOW).unwrap().records);
+                    received.extend(links[*to].receive(frame, |_| true, NOW).unwrap().records);
                 }
                 is_faulty()
             });
@@ -44,7 +44,7 @@ fn dropped_queue_is_reported_as_a_gap() {
     let mut sender = Link::default();
     sender.push(&Record::InvalidateAll, NOW);
     sender.restart([Record::Ping].into_iter(), NOW);
-    let received = Link::default().receive(&sender.next_frame().unwrap(), NOW).unwrap();
+    let received = Link::default().receive(&sender.next_frame().unwrap(), |_| true, NOW).unwrap();
     assert_eq!((received.has_gap, received.records), (true, vec![Record::Ping]));
 }
 

@@ -1,7 +1,7 @@
 //! The systems that take nodes to their limits of time and memory.
 //!
-//! In `cluster-busy`, no member may suspect another, no slot may lose a replica, and no client of
-//! [`transactions`] may get an error, however long it waits.
+//! In `cluster-busy`, no member may suspect another, no slot may lose a replica, no subscriber may
+//! be disconnected, and no client of [`transactions`] may get an error, however long it waits.
 
 use ringhold_cluster::map::Settings;
 use ringhold_types::prng::Prng;

@@ -227,6 +227,12 @@ impl Cluster {
         if self.variant == Variant::Once && !self.may_lose_writes(world) {
             ledger.messages.check_complete(&ledger.calm)?;
         }
+        if let (Variant::Busy, Some(since)) = (self.variant, ledger.messages.disconnected) {
+            return Err(Anomaly {
+                kind: "subscriber-dropped",
+                text: format!("subscription {since}"),
+            });
+        }
         ledger.queues.check_delivered_once()?;
         ledger.queues.check_priority()?;
         let slot_of = |number| world.history().layout.slot_of(number * GROUP_LEN);

@@ -212,3 +212,34 @@ fn failover_disconnects_those_who_may_have_missed_keyspace_events() {
         assert_eq!(scene.received().is_none(), is_disconnected, "{classes} {name}");
     }
 }
+
+#[test]
+fn long_request_only_delays_a_message_and_its_reply() {
+    for (is_sender_busy, silence_s, expected) in
+        [(true, 0, Some(1)), (false, 0, Some(1)), (true, 2, None), (false, 2, None)]
+    {
+        let mut scene = Scene::new(1);
+        let Fixture { map, backup: (_, member), world, .. } = &mut scene.fixture;
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[Command::EnableVersion5, Command::EnableVersion6]);
+        assert!(map.has_version_6());
+        let (busy_time, silence) = (Duration::from_secs(3), Duration::from_secs(silence_s));
+        let busy_member = if is_sender_busy { FIRST_MEMBER } else { *member };
+        let end = now().instant.after(silence + busy_time);
+        for (broker, me) in [(&world.node.broker, FIRST_MEMBER), (&scene.broker, *member)] {
+            let view = view_of(map, me);
+            broker.follow(&view, now().instant);
+            broker.tick(0, now().instant.after(silence));
+            view.busy().record(busy_member, busy_time, end);
+            broker.tick(0, end);
+        }
+        // A reply that has left lets later messages overtake this one.
+        let (frames, released) = world.node.broker.flush(|it| (it.frames, it.released));
+        assert_eq!(released.is_empty(), expected.is_some());
+        for (_, frame) in frames {
+            let now = later(Duration::from_secs(2) + silence + busy_time);
+            scene.broker.receive(FIRST_MEMBER, &frame, &world.node.clients, now);
+        }
+        (0..2).for_each(|_| scene.exchange(silence + busy_time));
+        assert_eq!(scene.received(), expected);
+    }
+}

@@ -4,6 +4,8 @@
 //! keeps them in order. That wait ends after [`link::TIMEOUT`]. A message that has not arrived by
 //! then disconnects its subscribers instead. A plain `PUBLISH` keeps its order on its link, so it
 //! does that only if the message of a script may have overtaken it.
+//!
+//! A long request on either node extends that wait, and the sender then renews the deadlines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Instant, Now};
+use ringhold_types::time::{Duration, Instant, Now};
 
 use super::pubsub::Arrival;
 use super::{Broker, State};
@@ -29,6 +31,34 @@ const _: () = assert!(
     (ARRIVAL_TIME_US + CLOCK_MARGIN_US) as u128 <= link::TIMEOUT.as_micros(),
     "the reply still waits"
 );
+
+/// Returns the deadline of a message whose reply waits from `start` on.
+pub(super) fn deadline_us(start: Instant, now: Now) -> u64 {
+    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    let latest_us = now.unix_micros + ARRIVAL_TIME_US + micros(start.since(now.instant));
+    latest_us.saturating_sub(micros(now.instant.since(start)))
+}
+
+/// Applies the deadline that precedes the `records` of a chunk, if any. Returns false if a message
+/// is too late, although its reply may still be waiting.
+pub(super) fn renew(records: &mut [Record], committed_sent_us: u64, now: Now) -> bool {
+    let until_us = match records.first() {
+        Some(Record::Awaited { until_us: None }) => return true,
+        Some(&Record::Awaited { until_us: Some(until_us) }) => until_us,
+        Some(_) | None => 0,
+    };
+    records.iter_mut().all(|record| {
+        if let Record::Committed { deadline_us: Some(deadline_us), .. } = record {
+            *deadline_us = until_us.max(*deadline_us);
+            now.unix_micros < *deadline_us
+        } else if let Record::Dated { replied_us, .. } = record {
+            *replied_us = until_us.max(*replied_us);
+            committed_sent_us < *replied_us
+        } else {
+            true
+        }
+    })
+}
 
 impl Broker {
     /// Counts `messages` as published. Returns the members that may have subscribers for them, and

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
+use ringhold_cluster::failover::busy::BUSY_AFTER;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
@@ -22,7 +23,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 
 use super::pubsub::Arrival;
-use super::{Broker, State};
+use super::{Broker, State, committed};
 use crate::client_registry::Clients;
 use crate::messaging::events::EventClasses;
 use crate::messaging::inbox::{Disconnect, Push};
@@ -67,6 +68,7 @@ impl Broker {
                 state.restart_link(member);
             }
         }
+        state.links.values_mut().for_each(|link| link.has_version_6 = view.map.has_version_6());
         if is_new_member {
             state.positions.clear();
         }
@@ -84,8 +86,18 @@ impl Broker {
     /// or whose sender is not in the map yet, counts as lost.
     pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Now) {
         let state = &mut *self.lock_at(now.instant);
+        state.extend_timeouts(from);
         let Some(link) = state.links.get_mut(&from) else { return };
-        let Ok(received) = link.receive(frame, state.now) else { return };
+        link.awaited_until_us = committed::deadline_us(link.busy_until, now);
+        let may_be_renewed = || {
+            state.view.as_ref().is_some_and(|view| {
+                view.map.has_version_6() && state.now.since(busy_until(view, from)) < link::TIMEOUT
+            })
+        };
+        let admit = |records: &mut [Record]| {
+            committed::renew(records, state.committed_sent_us, now) || !may_be_renewed()
+        };
+        let Ok(received) = link.receive(frame, admit, state.now) else { return };
         state.has_frames |= link.has_frame();
         if link.is_caught_up() && std::mem::take(&mut link.may_miss_invalidations) {
             state.invalidate_all();
@@ -236,7 +248,7 @@ impl State {
         now: Now,
     ) {
         match record {
-            Record::Ping => {}
+            Record::Ping | Record::Awaited { .. } => {}
             Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
             Record::Subscribed { number } => self.send(from, &Record::SubscriptionKnown { number }),
             Record::SubscriptionKnown { number } => {
@@ -286,7 +298,20 @@ impl State {
         }
     }
 
+    /// Keeps the replies waiting for `member` if a long request on either node holds up its link.
+    fn extend_timeouts(&mut self, member: Member) {
+        if let Some(view) = &self.view
+            && let Some(link) = self.links.get_mut(&member)
+            && link.has_waited(BUSY_AFTER, self.now)
+        {
+            link.extend(busy_until(view, member), view.busy(), self.now);
+        }
+    }
+
     fn tick_links(&mut self) {
+        for member in Awaited::from_iter(self.links.keys().copied()) {
+            self.extend_timeouts(member);
+        }
         let has_trackers = !self.local_trackers().is_empty();
         let mut failed = Vec::new();
         for (member, link) in &mut self.links {
@@ -387,4 +412,9 @@ impl State {
             layout(new) != layout(old) || sleeper.slots_in(new).any(has_moved)
         });
     }
+}
+
+/// Returns the end of the last long request on this node or on `member`.
+fn busy_until(view: &View, member: Member) -> Instant {
+    view.busy().until(member).max(view.busy().until(view.me))
 }

@@ -87,6 +87,11 @@ impl Machine for Client {
             }
             Input::Closed(conn) | Input::Refused(conn) if conn == self.conn => {
                 ledger.beliefs.remove(&connection.name);
+                if let Some(since) = connection.subscribed_at
+                    && conditions.transactions.borrow().may_start
+                {
+                    ledger.messages.disconnected = Some(since);
+                }
                 return;
             }
             Input::Received { conn, bytes } if conn == self.conn => {

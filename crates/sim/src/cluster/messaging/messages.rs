@@ -21,6 +21,8 @@ pub(super) struct Log {
     pub(super) sent: BTreeMap<Tick, Sent>,
     /// By the tick at which the subscription was confirmed.
     pub(super) subscriptions: BTreeMap<Tick, Subscription>,
+    /// The last subscription that its node has ended, once the cluster had formed.
+    pub(super) disconnected: Option<Tick>,
     /// Each counter value that a reply or a message has shown: the counter, the value, the message
     /// whose script produced it, and the tick.
     pub(super) counts: BTreeSet<(u32, u64, Tick, Tick)>,
