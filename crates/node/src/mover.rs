@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::failover::neighbors::silent_peers;
+use ringhold_cluster::failover::neighbors::{is_failed_over, permanent_peers};
 use ringhold_cluster::map::colocation::{ColocationChange, Obstacle, Phase, Round};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_types::id::{MapIdx, NamespaceId};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use self::copy::Copy;
 use self::planner::Planner;
 use self::walk::Walk;
-use crate::cross_slot::coordinator::{Context, SILENCE_TIME, round};
+use crate::cross_slot::coordinator::{Context, round};
 use crate::encoding::encode_args;
 use crate::forward::scatter::Scatter;
 use crate::state::NodeState;
@@ -54,6 +54,7 @@ struct Task {
     since: Instant,
     poll_at: Instant,
     propose_at: Instant,
+    excuse_at: Instant,
     work: Work,
 }
 
@@ -178,13 +179,18 @@ impl Task {
             Phase::Sweep => Work::Sweep(Walk::default()),
         };
         let now = ctx.now.instant;
-        Self { phase_id: round.phase_id, since: now, poll_at: now, propose_at: now, work }
+        let phase_id = round.phase_id;
+        Self { phase_id, since: now, poll_at: now, propose_at: now, excuse_at: now, work }
     }
 
     fn poll(&mut self, round: &Round, ctx: &mut Context<'_>) {
         let (phase_id, now) = (self.phase_id, ctx.now.instant);
         let is_busy = self.advance(round, ctx);
         self.poll_at = if is_busy { now } else { now.after(RETRY_INTERVAL) };
+        if now >= self.excuse_at {
+            self.excuse_at = now.after(RESEND_INTERVAL);
+            excuse_failed_over(round, ctx);
+        }
         if now < self.propose_at {
             return;
         }
@@ -245,10 +251,29 @@ fn vote(round: &Round, version: u64, ctx: &Context<'_>) -> ColocationChange {
     ColocationChange::Vote { by: ctx.view.me, phase_id: round.phase_id, version }
 }
 
+/// Proposes that the round goes on without the peers that have been failed over.
+fn excuse_failed_over(round: &Round, ctx: &Context<'_>) {
+    let Context { view, now, .. } = *ctx;
+    // A member without slots may be new or cut off, and all its peers then seem silent.
+    if round.phase == Phase::Sweep || !view.map.has_version_6() || view.map.holds_no_slots(view.me)
+    {
+        return;
+    }
+    for member in permanent_peers(&view.map, view.me) {
+        if is_failed_over(view, member, now.instant) && is_awaited(round, member, ctx) {
+            let change = ColocationChange::Excuse { phase_id: round.phase_id, member };
+            ctx.shards.outbox.propose(Command::Colocate { namespace: round.namespace, change });
+        }
+    }
+}
+
+fn is_awaited(round: &Round, member: Member, ctx: &Context<'_>) -> bool {
+    !round.votes.contains(&member) && !ctx.view.map.is_excused(member)
+}
+
 /// Returns whether the copy phase would hold its keys until its long timeout, for a missing vote.
 fn awaits_silent_member(round: &Round, ctx: &Context<'_>) -> bool {
-    let silent = || silent_peers(ctx.view, ctx.now.instant, SILENCE_TIME);
-    round.phase == Phase::Copy && silent().iter().any(|it| !round.votes.contains(it))
+    round.phase == Phase::Copy && ctx.silent.iter().any(|&peer| is_awaited(round, peer, ctx))
 }
 
 /// Together, these leave a held request a third of its timeout.

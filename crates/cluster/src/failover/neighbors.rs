@@ -37,10 +37,22 @@ pub fn permanent_peers(map: &Map, member: Member) -> BTreeSet<Member> {
     offsets.map(|offset| members[(own + offset) % members.len()]).collect()
 }
 
-/// Returns whether one of this member's [permanent peers](permanent_peers) has stopped replying.
+/// Returns whether a round of [colocation](crate::map::colocation) would wait for one of this
+/// member's [permanent peers](permanent_peers) that has stopped replying.
 #[must_use]
-pub fn is_any_silent(view: &View, now: Instant) -> bool {
-    !silent_peers(view, now, SILENCE_TIME).is_empty()
+pub fn would_stall_round(view: &View, now: Instant) -> bool {
+    let may_be_excused = |peer| view.map.has_version_6() && is_failed_over(view, peer, now);
+    !silent_peers(view, now, SILENCE_TIME).into_iter().all(may_be_excused)
+}
+
+/// Returns whether `peer` has stopped replying and holds no slots. Nothing should wait for such a
+/// member, because it may never be declared dead. Only [permanent peers](permanent_peers) count.
+#[must_use]
+pub fn is_failed_over(view: &View, peer: Member, now: Instant) -> bool {
+    peer != view.me
+        && now.since(view.leases.peek_held_until(peer)) > SILENCE_TIME
+        && view.map.holds_no_slots(peer)
+        && permanent_peers(&view.map, view.me).contains(&peer)
 }
 
 /// Returns those of this member's [permanent peers](permanent_peers) whose last read lease ended

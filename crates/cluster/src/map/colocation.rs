@@ -3,6 +3,7 @@
 //! Pins and the learner set the *wanted* rules. The rules *in force* follow in [rounds](Round),
 //! one range of hashed slots at a time.
 
+mod absences;
 mod history;
 mod round;
 mod rules;
@@ -12,6 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(super) use absences::Absences;
 pub use history::{MoveHistory, RulesAtLoss};
 use ringhold_types::id::{Epoch, MapIdx, Member, NamespaceId, NodeId};
 use ringhold_types::limits::DATABASES;
@@ -291,6 +293,11 @@ pub enum ColocationChange {
     Throttle {
         is_on: bool,
     },
+    /// Lets the round go on without `member`, which is silent, for as long as it holds no slots.
+    Excuse {
+        phase_id: MapIdx,
+        member: Member,
+    },
 }
 encoded_enum!(ColocationChange, "colocation change" {
     1 => Configure { preferences },
@@ -301,6 +308,7 @@ encoded_enum!(ColocationChange, "colocation change" {
     6 => Swept { phase_id, slots },
     7 => Place { as_of, node },
     8 => Throttle { is_on },
+    9 => Excuse { phase_id, member },
 });
 
 impl ColocationChange {
@@ -375,6 +383,7 @@ impl Map {
             ColocationChange::Swept { phase_id, ref slots } => self.note_swept(phase_id, slots),
             ColocationChange::Place { as_of, node } => self.place_home(namespace, as_of, node),
             ColocationChange::Throttle { is_on } => self.throttle(namespace, is_on),
+            ColocationChange::Excuse { phase_id, member } => self.excuse(member, phase_id),
         }
     }
 

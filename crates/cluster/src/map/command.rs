@@ -294,6 +294,7 @@ impl Command {
             | Self::SetFlags { .. }
             | Self::NoteEndedImport { .. }
             | Self::EndOverrides { .. }
+            | Self::Colocate { change: ColocationChange::Excuse { .. }, .. }
             | Self::WriteLog { .. } => 6,
             Self::EnableVersion5
             | Self::SetSentinelPorts { .. }

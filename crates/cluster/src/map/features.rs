@@ -6,7 +6,7 @@
 //! | 3 | [Planned stops](super::stops), stored settings, scheduled backups, completion records and libraries |
 //! | 4 | [Retained replicas](super::retention), probes of links, [marks on members](super::marks), [imports](super::imports), replicated messages, claims of idempotency keys, [colocation](super::colocation), [caching](super::caching), full isolation and one time for a transaction |
 //! | 5 | [Ports for Sentinel clients](super::sentinel), [flushes](super::flushes), [patches of namespaces](super::namespaces), moves of keys beside transfers, and the formats behind [`Map::has_version_5`] |
-//! | 6 | The [flags of each node](super::config), namespaces that follow the policy, ended imports, a check of removals, [write logs](super::write_logs), [overrides that end](super::overrides), and the formats behind [`Map::has_version_6`] |
+//! | 6 | The [flags of each node](super::config), namespaces that follow the policy, ended imports, a check of removals, [write logs](super::write_logs), [overrides that end](super::overrides), moves of keys without silent members, and the formats behind [`Map::has_version_6`] |
 //!
 //! The first command of a version enables it, if every live member supports it. An older process
 //! can then no longer register.
@@ -27,7 +27,7 @@ use ringhold_types::slot::Slot;
 use super::assignments::Assignment;
 use super::backups::Backups;
 use super::caching::Caching;
-use super::colocation::{Colocations, MoveHistory};
+use super::colocation::{Absences, Colocations, MoveHistory};
 use super::command::Command;
 use super::config::{Config, Flags};
 use super::flushes::Flushes;
@@ -90,8 +90,9 @@ pub(super) struct Version6 {
     /// The last phase of the last import into each namespace, once it has ended.
     pub(super) ended_imports: BTreeMap<NamespaceId, Phase>,
     pub(super) write_logs: WriteLogs,
+    pub(super) absences: Absences,
 }
-encoded_struct!(Version6 { flags, ended_imports, write_logs });
+encoded_struct!(Version6 { flags, ended_imports, write_logs, absences });
 
 impl Registration {
     /// Returns whether the process lacks [`VERSION_MIN`], so that this release cannot work with it.

@@ -93,6 +93,8 @@ pub(crate) struct Scatter {
     /// Index of the map last used for the parts that are routed to members. All of them must use
     /// the same slot assignment.
     map_idx: MapIdx,
+    /// Index of the map whose rules gave the parts their slots. `None` before the first pass.
+    pub(crate) routed_under: Option<MapIdx>,
     /// Maximum number of parts. Each part needs a ticket, and all tickets are reserved up front.
     tickets: usize,
     /// The multi-step command that receives the replies instead of the client, if the parts are one
@@ -136,6 +138,7 @@ impl Scatter {
             parts,
             merge,
             map_idx: MapIdx(0),
+            routed_under: None,
             tickets,
             running: None,
             is_barrier,

@@ -71,7 +71,7 @@ impl Planner {
         let (map, now, unused) = (&ctx.view.map, ctx.now.instant, Colocation::default());
         let record = map.colocation(namespace).unwrap_or(&unused);
         // A round would hold its keys until a timeout, for the vote of a silent member.
-        if !map.may_move_keys(namespace) || neighbors::is_any_silent(ctx.view, now) {
+        if !map.may_move_keys(namespace) || neighbors::would_stall_round(ctx.view, now) {
             self.busy_at = now;
             self.proposal.take_if(|it| matches!(it.1, ColocationChange::Begin { .. }));
         }
@@ -103,8 +103,10 @@ impl Planner {
         let record = ctx.view.map.colocation(namespace).unwrap_or(&unused);
         // If the other nodes are full too, waiting saves nothing.
         let is_hopeless = record.obstacle == Some(Obstacle::Memory) && record.failure_count > 1;
-        let is_needed =
-            !is_hopeless && self.policy.has_overflowed && home.is_crowded(record.is_throttled);
+        let is_needed = !is_hopeless
+            && self.policy.has_overflowed
+            && home.is_crowded(record.is_throttled)
+            && !home.is_stuck();
         let is_on = is_needed && record.next_step().is_some_and(|it| !it.is_inbound());
         // The rule must be dropped before the throttle can be proposed.
         let is_coming = !record.is_throttled && (is_on || is_needed && self.proposal.is_some());
@@ -209,6 +211,14 @@ impl Home<'_> {
         let for_time = move_cost(moving, scanned).as_micros() / ROUND_COST.as_micros();
         let round_count = u16::try_from(1 + for_time.max(for_memory.into())).unwrap_or(u16::MAX);
         step.range.count().div_ceil(round_count).max(SLOTS_MIN)
+    }
+
+    /// Returns whether no round could begin even if none were open.
+    fn is_stuck(&self) -> bool {
+        let Context { node, view, now, .. } = self.ctx;
+        !view.map.allows_rounds(self.namespace)
+            || neighbors::would_stall_round(view, now.instant)
+            || node.loading.is_active()
     }
 
     /// Returns whether further writes would soon fill this node while others have space.

@@ -101,6 +101,9 @@ pub(super) fn report(before: &Map, after: &Map, out: &mut Outputs) {
     let Some(record) = after.colocation(round.namespace) else { return };
     if new.switch_count > old.switch_count {
         out.cover(if round.step.is_inbound() { "move.entered" } else { "move.left" });
+        if after.members().any(|member| after.has_missed_switch(member, before.idx)) {
+            out.cover("move.missed");
+        }
         if !record.learned.is_empty() {
             out.cover("move.learned");
         }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A timeout, a new primary of a source or a lost slot aborts before `Confirm`, and switches in it.
-//! Every member sees `Confirm` before any serves under the new rules, so the survivor that takes
-//! over the metadata log also knows which copy to keep.
+//! Every member with slots sees `Confirm` before any serves under the new rules, so the survivor
+//! that takes over the metadata log also knows which copy to keep.
 
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::slot::Slot;
@@ -133,14 +133,19 @@ impl Map {
     /// Returns whether a round in `namespace` can begin, and is likely to finish.
     #[must_use]
     pub fn may_move_keys(&self, namespace: NamespaceId) -> bool {
+        let is_over =
+            |it: &Round| it.phase == Phase::Sweep && without(Protocol::SweepBeforeNextMove);
+        self.colocations().round.as_ref().is_none_or(is_over) && self.allows_rounds(namespace)
+    }
+
+    /// Like [`Self::may_move_keys`], but ignores the open round.
+    #[must_use]
+    pub fn allows_rounds(&self, namespace: NamespaceId) -> bool {
         let is_stable = |(config, _): (&SlotConfig, u16)| {
             (config.transfer_targets.is_empty() || self.has_version_5())
                 && config.isr.iter().chain(&config.primary).all(|it| self.is_alive(*it))
         };
-        let is_over =
-            |it: &Round| it.phase == Phase::Sweep && without(Protocol::SweepBeforeNextMove);
-        self.colocations().round.as_ref().is_none_or(is_over)
-            && self.layout(namespace).is_none_or(|it| !it.is_single && it.vote.is_none())
+        self.layout(namespace).is_none_or(|it| !it.is_single && it.vote.is_none())
             && self.slot(Slot::home_of(namespace)).primary.is_some()
             && self.configs().all(is_stable)
     }
@@ -166,6 +171,7 @@ impl Map {
         };
         let epochs = self.source_epochs(&round);
         self.move_history_mut().into_iter().for_each(|it| it.source_epochs = Some(epochs));
+        self.end_excuses();
         self.set_round(Some(round));
     }
 
@@ -213,6 +219,7 @@ impl Map {
         let primaries = self.configs().filter_map(|(config, _)| config.primary);
         let has_voted = |member| {
             round.votes.contains(&member)
+                || self.is_excused(member)
                 || without(Protocol::AllMembersDrain)
                     && round.phase == Phase::Drain
                     && !round.votes.is_empty()
@@ -259,6 +266,7 @@ impl Map {
             record.obstacle = None;
             record.failure_count = 0;
         });
+        self.note_missed_switch();
         self.begin_sweep(round.sources(), round);
     }
 

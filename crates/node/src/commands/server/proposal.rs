@@ -210,12 +210,12 @@ impl Proposal {
             }
         };
         let peers = neighbors::peers(&view.map, view.me).into_iter();
-        let is_spread = self.lagging(peers, view).is_empty();
+        let is_spread = self.lagging(peers, view, now).is_empty();
         Ok((is_spread || view.busy().has_passed(SPREAD_TIMEOUT, self.since, now)).then_some(count))
     }
 
     fn is_on_all_holders(&self, what: &str, view: &View, now: Instant) -> Result<bool, Failure> {
-        let lagging = self.lagging(view.map.members().filter(|it| *it != view.me), view);
+        let lagging = self.lagging(view.map.members().filter(|it| *it != view.me), view, now);
         let holds_slots =
             |it: &Member| view.map.configs().any(|(config, _)| config.isr.contains(it));
         let has_passed = |timeout| view.busy().has_passed(timeout, self.since, now);
@@ -234,9 +234,16 @@ impl Proposal {
     }
 
     /// Returns the `peers` that may lack the change, and requests all their heartbeats at once.
-    fn lagging(&self, peers: impl Iterator<Item = Member>, view: &View) -> Vec<Member> {
+    /// Leaves out those that have been failed over.
+    fn lagging(
+        &self,
+        peers: impl Iterator<Item = Member>,
+        view: &View,
+        now: Instant,
+    ) -> Vec<Member> {
         let idx = self.committed.expect("the change is committed");
-        peers.filter(|peer| !view.leases.has_applied(*peer, idx)).collect()
+        let lagging = peers.filter(|peer| !view.leases.has_applied(*peer, idx));
+        lagging.filter(|peer| !neighbors::is_failed_over(view, *peer, now)).collect()
     }
 }
 

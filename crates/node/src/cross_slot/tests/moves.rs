@@ -2,12 +2,14 @@
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::colocation::{
-    ColocationChange, Obstacle, Preferences, Reason, Round, Rule,
+    ColocationChange, Obstacle, Phase, Preferences, Reason, Round, Rule,
 };
+use ringhold_cluster::map::node::{NodeName, Registration};
 use ringhold_cluster::replication::Admission;
 use ringhold_request::client_request::ClientRequestId;
 use ringhold_shard::client_records::{ClientRecord, RecordKey};
 use ringhold_shard::moves::Pages;
+use ringhold_types::id::Incarnation;
 use ringhold_types::slot::SLOTS;
 
 use super::*;
@@ -28,11 +30,15 @@ impl Move {
         let mut fixture = Fixture::with_request(&encode_args(&[b"INCR", &key]));
         fixture.acknowledge();
         let mut it = Self { fixture, driver: LayoutDriver::default(), key };
-        let pinned = [Rule::starting_with(b"q")].into_iter().collect();
-        let preferences = Box::new(Preferences { pinned, ..Preferences::default() });
-        it.change(ColocationChange::Configure { preferences });
+        it.pin();
         it.change(ColocationChange::Begin { as_of: MapIdx(u64::MAX), slot_count: SLOTS });
         it
+    }
+
+    fn pin(&mut self) {
+        let pinned = [Rule::starting_with(b"q")].into_iter().collect();
+        let preferences = Box::new(Preferences { pinned, ..Preferences::default() });
+        self.change(ColocationChange::Configure { preferences });
     }
 
     fn apply(&mut self, commands: &[Command]) {
@@ -67,10 +73,36 @@ impl Move {
             self.apply(&[]);
             step(&mut self.fixture);
         }
-        let is_vote = |it: &Command| {
-            matches!(it, Command::Colocate { change: ColocationChange::Vote { .. }, .. })
-        };
-        self.fixture.frames.borrow().proposals.iter().any(is_vote)
+        self.proposal(|change| matches!(change, ColocationChange::Vote { .. })).is_some()
+    }
+
+    /// Returns the first such change that the mover has proposed in its last work.
+    fn proposal(&self, is_wanted: fn(&ColocationChange) -> bool) -> Option<ColocationChange> {
+        for command in &self.fixture.frames.borrow().proposals {
+            if let Command::Colocate { change, .. } = command
+                && is_wanted(change)
+            {
+                return Some(change.clone());
+            }
+        }
+        None
+    }
+
+    /// Adds a member that never replies.
+    fn register_silent(&mut self) -> Member {
+        let name = NodeName::new("silent").unwrap();
+        let announced = Box::new(Registration::of(3, 3, "silent"));
+        self.apply(&[Command::Register { name, after: Incarnation(0), announced }]);
+        self.fixture.map.members().last().unwrap()
+    }
+
+    /// Finishes the round, and removes the pin.
+    fn switch_and_release(&mut self) {
+        self.switch();
+        self.work(Fixture::acknowledge);
+        let phase_id = self.round().phase_id;
+        self.change(ColocationChange::Swept { phase_id, slots: SlotSet::all() });
+        self.change(ColocationChange::Configure { preferences: Box::default() });
     }
 
     fn switch(&mut self) {
@@ -196,6 +228,40 @@ fn growth_of_a_home_is_limited_only_while_it_has_a_learned_rule() {
     assert_eq!(admission(&it), Err(Admission::Throttled));
     learn(&mut it, [].into());
     assert_eq!(admission(&it), Ok(()));
+}
+
+#[test]
+fn round_begins_and_drains_without_a_member_that_has_been_failed_over() {
+    let mut it = Move { fixture: Fixture::new(), driver: LayoutDriver::default(), key: Vec::new() };
+    it.register_silent();
+    it.pin();
+    it.work(Fixture::acknowledge);
+    let begin = it.proposal(|change| matches!(change, ColocationChange::Begin { .. }));
+    it.change(begin.expect("a round begins"));
+    it.work(Fixture::acknowledge);
+    let excuse = it.proposal(|change| matches!(change, ColocationChange::Excuse { .. }));
+    it.change(excuse.expect("the member is excused"));
+    it.end_phase();
+    assert_eq!(it.round().phase, Phase::Copy);
+}
+
+#[test]
+fn overflowing_home_is_throttled_only_while_a_round_can_begin() {
+    let mut it = Move::begin(0);
+    it.fixture.request(2, &encode_args(&[b"SETRANGE", &it.key, b"500000", b"x"]));
+    it.fixture.acknowledge();
+    it.switch_and_release();
+    it.fixture.map.memory = 1 << 20;
+    let silent = it.register_silent();
+    let is_throttle = |change: &_| matches!(change, ColocationChange::Throttle { .. });
+    it.work(Fixture::acknowledge);
+    assert_eq!(it.proposal(is_throttle), Some(ColocationChange::Throttle { is_on: true }));
+    it.change(ColocationChange::Throttle { is_on: true });
+
+    let batch = Batch { slots: SlotSet::from_iter([Slot::MIN]), as_of: it.fixture.map.idx };
+    it.apply(&[Command::SetTransferTargets { batch, members: vec![silent], term: 1 }]);
+    it.work(Fixture::acknowledge);
+    assert_eq!(it.proposal(is_throttle), Some(ColocationChange::Throttle { is_on: false }));
 }
 
 #[cfg(ringhold_mutants)]

@@ -297,8 +297,9 @@ impl ReplyQueue {
         self.peer_replies_len -= direct.reply.len();
         self.scatter_count += 1;
         self.index.note_forwarded(slot);
-        reply.pending_reply.dependency =
-            Dependency::Peers(Scatter::new(vec![part], Merge::One).into());
+        let mut parts = Scatter::new(vec![part], Merge::One);
+        parts.routed_under = Some(map);
+        reply.pending_reply.dependency = Dependency::Peers(parts.into());
         reply.pending_reply.dependency.scatter_mut()
     }
 

@@ -1,5 +1,6 @@
 //! Tests for the order and timing in which queued replies are released.
 
+mod absences;
 mod direct;
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@
 //! becomes `Deferred`, and [`crate::forward::reply_queue::reservation`] decides when it returns to
 //! `Unsent`.
 
+use ringhold_cluster::failover::neighbors::is_failed_over;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::error::Fault;
@@ -41,14 +42,16 @@ pub(crate) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 const BACKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time from a send to its first probe. Each probe doubles the time since the send.
 const PROBE_DELAY_MIN: Duration = Duration::from_millis(50);
+/// Stands for the reply of a member that a broadcast does not wait for.
+const NO_REPLY: &[u8] = b"-TRYAGAIN the node is unresponsive\r\n";
 
 impl Subject {
-    /// Returns the reply of `member` if it follows from the map, so that no request is needed.
-    fn known_reply(self, member: Member, view: &View) -> Option<&'static [u8]> {
+    /// Returns the reply of `member` if it follows from the view, so that no request is needed.
+    fn known_reply(self, member: Member, view: &View, now: Instant) -> Option<&'static [u8]> {
         match self {
             Self::Slots(empty_reply) => (!is_primary(view, member)).then_some(empty_reply),
             Self::Node => view.map.holds_no_slots(member).then_some(b"*0\r\n"),
-            Self::Settings => None,
+            Self::Settings => is_failed_over(view, member, now).then_some(NO_REPLY),
             Self::Cut => (!view.map.is_alive(member)).then_some(b"*0\r\n"),
             Self::Clients => (!view.map.is_alive(member)).then_some(b"$-1\r\n"),
         }
@@ -238,13 +241,13 @@ impl Part {
 
     /// Returns whether the part is in flight to a member that has since lost the slots for which it
     /// was to answer. That member may be alive and connected, and still never reply.
-    pub(super) fn is_superseded(&self, view: &View) -> bool {
+    pub(super) fn is_superseded(&self, view: &View, now: Instant) -> bool {
         let (&State::Sent(to, sent_under, _), Route::Member(_, subject)) = (&self.state, self.to)
         else {
             return false;
         };
         sent_under < view.map.idx
-            && (subject.known_reply(to, view).is_some()
+            && (subject.known_reply(to, view, now).is_some()
                 || matches!(subject, Subject::Slots(_)) && !view.map.is_alive(to))
     }
 
@@ -375,7 +378,9 @@ impl Part {
             Route::Member(member, subject) => {
                 // Do not skip a member based on an outdated map. With different maps, every member
                 // could appear to have no slots.
-                if let Some(reply) = subject.known_reply(member, ctx.view).filter(|_| is_known) {
+                if let Some(reply) =
+                    subject.known_reply(member, ctx.view, ctx.now).filter(|_| is_known)
+                {
                     self.state = State::Replied(reply.to_vec());
                     return None;
                 }

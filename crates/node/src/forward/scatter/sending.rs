@@ -75,12 +75,17 @@ impl Scatter {
         if self.broadcast_at.is_some_and(|at| view.busy().has_passed(BROADCAST_TIMEOUT, at, now)) {
             self.fail_pending();
         }
+        let routed_under = *self.routed_under.get_or_insert(view.map.idx);
+        if view.map.has_missed_switch(view.me, routed_under) && self.needs_drain(|_| false) {
+            // Its keys may have moved without their completion records.
+            self.is_abandoned = true;
+        }
         if std::mem::take(&mut self.has_progressed) && self.window().any(Part::is_new) {
             // Parts that were waiting for earlier ones get the whole timeout for themselves.
             *since = now;
         }
         let window = self.parts[self.finished_count..].iter_mut().take(WINDOW);
-        window.filter(|it| it.is_superseded(view)).for_each(|it| it.repeat(view.map.idx));
+        window.filter(|it| it.is_superseded(view, now)).for_each(|it| it.repeat(view.map.idx));
         let is_to_be_sent = |part: &Part| {
             let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
             matches!(part.to, Route::Member(..)) && is_known

@@ -62,7 +62,7 @@ impl Node {
             changes.retain(|it| {
                 !matches!(it, Command::Colocate { change: ColocationChange::Begin { .. }, .. })
                     || self.conditions.plan.get().is_none()
-                    || !neighbors::is_any_silent(self.controller().view(), now.instant)
+                    || !neighbors::would_stall_round(self.controller().view(), now.instant)
             });
             commands.append(&mut changes);
             commands.extend(moves.is_isolating.then(|| self.isolate()).flatten());

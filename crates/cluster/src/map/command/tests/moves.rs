@@ -85,3 +85,24 @@ fn interrupted_round_switches_only_if_its_copies_are_complete() {
         );
     }
 }
+
+#[test]
+fn round_goes_on_without_an_excused_member_while_that_holds_no_slots() {
+    let mut log = Log::moving();
+    let (since, phase_id) = (log.map.idx, log.phase_id());
+    for (node, phase_id) in [(1, phase_id), (2, MapIdx(0))] {
+        log.colocate(ColocationChange::Excuse { phase_id, member: member(node) });
+        assert!(!log.map.is_excused(member(node)));
+    }
+    log.colocate(ColocationChange::Excuse { phase_id, member: member(2) });
+    assert_eq!(log.finish(1, phase_id), Some(Phase::Copy));
+    assert_eq!(log.finish(1, log.phase_id()), Some(Phase::Confirm));
+
+    log.add(SLOT, member(2));
+    assert_eq!(log.finish(1, log.phase_id()), Some(Phase::Confirm));
+    assert!(!log.map.has_missed_switch(member(2), since));
+    assert_eq!(log.finish(2, log.phase_id()), Some(Phase::Sweep));
+    assert!(log.map.has_missed_switch(member(2), since), "its requests have not drained");
+    assert!(!log.map.has_missed_switch(member(2), log.map.idx));
+    assert!(!log.map.has_missed_switch(member(1), since));
+}

@@ -1,6 +1,6 @@
 //! Compares the failover of an idle cluster, which skips ticks, with that of a busy one.
 
-use ringhold_cluster::failover::neighbors::is_any_silent;
+use ringhold_cluster::failover::neighbors::would_stall_round;
 
 use super::World;
 
@@ -34,7 +34,7 @@ fn periodic_check_for_silent_peers_leaves_a_cluster_idle() {
     let mut world = World::new(0, 3);
     world.run(5000);
     for _ in 0..20 {
-        assert!(world.hosts.iter().all(|it| !is_any_silent(it.controller.view(), world.now)));
+        assert!(world.hosts.iter().all(|it| !would_stall_round(it.controller.view(), world.now)));
         world.run(100);
         assert!(world.hosts.iter().all(|it| it.controller.idle_until().is_some()));
     }

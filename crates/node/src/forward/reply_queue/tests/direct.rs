@@ -13,7 +13,7 @@ use crate::forward::reply_queue::reservation::Resume;
 use crate::timeouts::RETRY_INTERVAL;
 
 impl Fixture {
-    fn push_direct(&mut self, number: u32, is_write: bool) {
+    pub(super) fn push_direct(&mut self, number: u32, is_write: bool) {
         self.push_direct_to(Slot::MIN, number, is_write);
     }
 
