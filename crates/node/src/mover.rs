@@ -44,6 +44,8 @@ pub(crate) struct Mover {
     /// The map of the last poll.
     map_idx: u64,
     plan_at: Instant,
+    /// Whether a planner is indexing its home, so that the next plan is due at once.
+    is_indexing: bool,
     report_at: Instant,
 }
 
@@ -76,9 +78,12 @@ impl Mover {
             || node.samples.has_waiting()
     }
 
-    /// Returns when a round needs the next poll.
+    /// Returns when a round or an index needs the next poll.
     #[inline]
     pub(crate) fn poll_at(&self) -> Option<Instant> {
+        if self.is_indexing {
+            return Some(self.plan_at);
+        }
         self.task.as_ref().map(|it| it.poll_at)
     }
 
@@ -113,8 +118,9 @@ impl Mover {
             self.report(ctx);
         }
         if has_waiting || is_new_map || now >= self.plan_at {
-            self.plan_at = now.after(PLAN_INTERVAL);
             self.plan(ctx);
+            self.is_indexing = self.planners.values().any(|planner| planner.is_indexing);
+            self.plan_at = if self.is_indexing { now } else { now.after(PLAN_INTERVAL) };
         }
     }
 
@@ -142,7 +148,10 @@ impl Mover {
     }
 
     fn plan(&mut self, ctx: &Context<'_>) {
-        self.planners.retain(|&id, _| serves_home(id, ctx) && !ctx.node.namespaces.is_deleted(id));
+        let is_gone = |id| !serves_home(id, ctx) || ctx.node.namespaces.is_deleted(id);
+        for (id, _) in self.planners.extract_if(.., |&id, _| is_gone(id)) {
+            ctx.shard_of(Slot::home_of(id)).drop_leaving_index(id);
+        }
         for &id in ctx.view.map.colocations().namespaces.keys().filter(|id| serves_home(**id, ctx))
         {
             self.planners.entry(id).or_default();
@@ -233,7 +242,7 @@ impl Task {
                 walk.follow(round.unswept.iter(), ctx.view);
                 let swept = walk.advance(namespace, ctx, &mut |shard, slot, fragment| {
                     Ok(shard.sweep_moved(
-                        namespace,
+                        round,
                         slot,
                         fragment,
                         &|key| finder.slot_of(key) != slot,

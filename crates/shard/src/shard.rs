@@ -126,6 +126,8 @@ struct ShardLog {
     staging: staging::Staging,
     /// The rules that the node's layouts reflect. The shard's view may be behind them.
     colocations: Arc<Colocations>,
+    /// An index for each home from which this member moves keys.
+    leaving: BTreeMap<NamespaceId, moves::LeavingKeys>,
     /// `Some` while the shard takes part in a transaction.
     participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
@@ -268,6 +270,9 @@ impl ShardLog {
     ) {
         self.note_era(slot);
         self.write_log.append(namespace, slot, change, version);
+        if !self.leaving.is_empty() {
+            self.note_leaving(namespace, slot, change);
+        }
     }
 
     /// Records the time of the current call.
@@ -344,6 +349,7 @@ impl ShardState {
                 intents: intents::Intents::default(),
                 staging: staging::Staging::default(),
                 colocations: Arc::default(),
+                leaving: BTreeMap::new(),
                 participation: None,
                 marks: None,
                 last_transfer_id: 0,

@@ -19,12 +19,12 @@ use crate::colocation::samples::Sample;
 use crate::colocation::size::{self, Size};
 use crate::cross_slot::coordinator::Context;
 
-/// The CPU time that one round aims for.
-const ROUND_COST: Duration = Duration::from_millis(200);
+/// The CPU time that one round aims for. Its keys are held for most of that.
+const ROUND_COST: Duration = Duration::from_millis(100);
 /// The entries of a round exist twice. They may take a node's memory divided by this.
 const ROUND_MEMORY_DIVISOR: u64 = 32;
 /// A round covers at least this many slots, unless rounds have failed.
-const SLOTS_MIN: u16 = SLOTS / 256;
+const SLOTS_MIN: u16 = SLOTS / 2048;
 /// The least time between two rounds, in which the held commands on all keys run.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 /// The pause after a failed round doubles up to this many times, from one second.
@@ -55,6 +55,8 @@ pub(super) struct Planner {
     favorite: Option<(NodeId, Instant)>,
     /// When the home may grow further, if its growth is limited.
     grow_at: Option<Instant>,
+    /// Whether the next round waits for the index of the keys that leave.
+    pub(super) is_indexing: bool,
 }
 
 impl Planner {
@@ -77,11 +79,13 @@ impl Planner {
         }
         // The policy goes on while no round can begin, because only it notices an overflow.
         if map.colocations().round.as_ref().is_some_and(|it| it.namespace == namespace) {
+            self.is_indexing = false;
             return None;
         }
+        let home = &Home { namespace, ctx };
+        self.is_indexing = home.index_leaving(record);
         self.proposal.take_if(|(ver, _)| *ver != record.ver);
         if self.proposal.is_none() {
-            let home = &Home { namespace, ctx };
             let Some(change) = self.next_change(record, home) else {
                 return self.follow_clients(record, home);
             };
@@ -165,9 +169,12 @@ impl Planner {
             && home.size().key_count == 0
             && home.ctx.view.map.running_job().is_some_and(|it| it.kind == JobKind::Restore);
         let is_loading = home.ctx.node.loading.is_active() && !is_cleared;
-        (!awaits_scan && now.since(self.busy_at) >= pause && !is_loading).then(|| {
-            ColocationChange::Begin { as_of, slot_count: home.slots_per_round(&step) >> halvings }
-        })
+        (!awaits_scan && !self.is_indexing && now.since(self.busy_at) >= pause && !is_loading).then(
+            || ColocationChange::Begin {
+                as_of,
+                slot_count: home.slots_per_round(&step) >> halvings,
+            },
+        )
     }
 
     fn follow_clients(&mut self, record: &Colocation, home: &Home<'_>) -> Option<ColocationChange> {
@@ -200,11 +207,22 @@ struct Home<'a> {
 }
 
 impl Home<'_> {
+    /// Advances the index of the keys that leave, or drops it if none do. Returns whether work is
+    /// left.
+    fn index_leaving(&self, record: &Colocation) -> bool {
+        let mut shard = self.ctx.shard_of(Slot::home_of(self.namespace));
+        let Some(step) = record.next_step().filter(|step| !step.is_inbound()) else {
+            shard.drop_leaving_index(self.namespace);
+            return false;
+        };
+        !shard.index_leaving(self.namespace, &step)
+    }
+
     fn slots_per_round(&self, step: &Step) -> u16 {
         let is_moving = &|key: &[u8]| step.affects(key);
         let (moving, scanned) = match step.is_inbound() {
             true => (self.in_range(step.range, is_moving), self.in_range(step.range, &|_| true)),
-            // Every round scans the whole home, however narrow it is.
+            // The index finds the keys without a scan.
             false => (self.in_home(is_moving), Size::default()),
         };
         let for_memory = moving.len / (self.memory() / ROUND_MEMORY_DIVISOR).max(1);

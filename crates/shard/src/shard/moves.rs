@@ -4,11 +4,13 @@
 //! Both are replicated writes. They keep each entry's version, and no observer hears of them.
 
 mod export;
+mod index;
 
 use std::sync::Arc;
 
 pub use export::{ENTRY_LEN_MAX, Page, Pages, QUICK_LEN_MAX};
-use ringhold_cluster::map::colocation::{Colocations, Phase, Switch};
+pub(super) use index::LeavingKeys;
+use ringhold_cluster::map::colocation::{Colocations, Phase, Round, Switch};
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_store::collection::{Built, Collection, imported};
 use ringhold_store::entry::{Change, Decision, Log, OldEntry, Put, UpdateError, Value};
@@ -161,14 +163,15 @@ impl ShardState {
     /// the slot continues.
     pub fn sweep_moved(
         &mut self,
-        namespace: NamespaceId,
+        round: &Round,
         slot: Slot,
         fragment: u32,
         is_stray: &dyn Fn(&[u8]) -> bool,
         now: Now,
     ) -> Option<u32> {
+        let namespace = round.namespace;
         let mut strays = Vec::new();
-        let next = self.store.scan_range(namespace, slot, fragment..u32::MAX, STEP_LEN, |entry| {
+        let next = self.scan_moving(round, slot, fragment, |entry| {
             strays.extend(is_stray(entry.key()).then(|| entry.key().to_vec()));
         });
         self.log.begin(now);

@@ -10,7 +10,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{Slot, hash_tag};
 use ringhold_types::time::UnixTime;
 
-use super::STEP_LEN;
 use crate::shard::ShardState;
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{Base, CollectionEffect, Writer};
@@ -139,7 +138,7 @@ impl Pages {
     ) -> Result<Option<u32>, Obstacle> {
         let (namespace, mut result) = (round.namespace, Ok(()));
         // Expired entries move too, so that their expiry is announced.
-        let next = shard.store.scan_range(namespace, slot, fragment..u32::MAX, STEP_LEN, |entry| {
+        let next = shard.scan_moving(round, slot, fragment, |entry| {
             if !round.moves(namespace, entry.key()) {
                 return;
             }
