@@ -19,6 +19,7 @@ mod program;
 mod replay;
 mod requests;
 mod role;
+mod scan_window;
 mod slot_hint;
 mod survey;
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::message::{Listener, SlotCall, decode_reply};
 use super::pops::{self, Subject};
 use super::program::may_stray;
 use super::replay::Replay;
+use super::scan_window::{Scan, ScanWindow};
 use super::survey::Query;
 use crate::commands::collections::elements::MultiPop;
 use crate::commands::keys::keyspace::{ScanCursor, flushed_namespaces};
@@ -34,14 +35,18 @@ use crate::forward::merge::merge;
 use crate::forward::multi_step::{MultiStepCommand, Next, Request};
 use crate::forward::split::{self, Route};
 use crate::input::footprint::Scope;
+use crate::layout::SlotFinder;
 use crate::snapshot::cut::is_cut;
 
 /// An expected header that no entry has, and no missing key either.
 const NO_HEADER: &[u8] = b"-";
-/// Keys that all primaries together examine for a `SCAN`. Lua can `unpack` almost 8,000.
+/// Keys that all primaries together examine for a `SCAN`, and that a page may have whatever its
+/// `COUNT` is. Lua can `unpack` almost 8,000.
 const SCAN_COUNT_MIN: u64 = 4000;
-/// Keys that one primary examines for a late page of a loop, which takes about 20 ms.
+/// Keys that one primary examines for a late window of a loop, which takes about 20 ms.
 const SCAN_WIDE_COUNT_MAX: u64 = 100_000;
+/// The factor by which a window is wider than the one that its loop has just used up.
+const WINDOW_GROWTH: u64 = 4;
 
 /// A key and its namespace.
 type Entry<'k> = (NamespaceId, &'k [u8]);
@@ -74,9 +79,8 @@ impl Composite<'_> {
 
         let foreign = self.locator.foreign_key(self.id, self.args);
         match (self.id, scope) {
-            (C::DbSize | C::Keys | C::RandomKey | C::Scan, Scope::AllSlots) => {
-                return self.read_all();
-            }
+            (C::DbSize | C::Keys | C::RandomKey, Scope::AllSlots) => return self.read_all(),
+            (C::Scan, Scope::AllSlots) => return self.scan(),
             (_, Scope::AllSlots) if is_cut(self.id, self.args) => return self.read_all(),
             (C::FlushDb | C::FlushAll, Scope::AllSlots) => return self.flush(),
             (C::Sort | C::SortRo, _) if may_stray(self.id, self.args, self.locator) => {}
@@ -139,15 +143,11 @@ impl Composite<'_> {
     }
 
     fn read_all(&mut self) -> Reply {
-        let has_limit = (2..self.args.len()).step_by(2).any(|idx| self.args.is(idx, "limit"));
-        if self.id == CommandId::Scan && has_limit {
-            // Only a survey has this option.
-            return Err(Failure::SYNTAX);
-        }
-        let Reading { from, of_member, of_slot } = self.widened_scan().unwrap_or_else(|| {
-            let command = encode_command(self.args);
-            Reading { from: Slot::MIN, of_member: command.clone(), of_slot: command }
-        });
+        let command = encode_command(self.args);
+        self.read(Reading { from: Slot::MIN, of_member: command.clone(), of_slot: command })
+    }
+
+    fn read(&mut self, Reading { from, of_member, of_slot }: Reading) -> Reply {
         let namespace = self.locator.namespace;
         let skipped = self.replay.written_slots(namespace, from);
         let nonce = if self.id == CommandId::RandomKey {
@@ -180,32 +180,65 @@ impl Composite<'_> {
         Ok(merged.into())
     }
 
-    /// Returns a valid `SCAN` with a `COUNT` that is worth a round.
+    /// Replies to a `SCAN` from its loop's [window](super::scan_window), or else from a new one.
+    fn scan(&mut self) -> Reply {
+        let args = self.args;
+        let option_idxs = (2..args.len()).step_by(2);
+        if option_idxs.clone().any(|idx| args.is(idx, "limit")) {
+            // Only a survey has this option.
+            return Err(Failure::SYNTAX);
+        }
+        let cursor = number::parse_u64(args.get(1)).filter(|_| args.len().is_multiple_of(2));
+        let Some(cursor) = cursor else { return self.read_all() };
+        // A cursor of another server starts over.
+        let cursor = ScanCursor::of_number(cursor).unwrap_or(ScanCursor::START);
+        let count_idx = option_idxs.rev().find(|&idx| args.is(idx, "count"));
+        let count = count_idx.and_then(|idx| number::parse_u64(args.get(idx + 1))).unwrap_or(1);
+        let options = encode_args(&Vec::from_iter(args.values().skip(2)));
+        let scan = Scan { namespace: self.locator.namespace, cursor, options };
+
+        let is_continued = |window: &ScanWindow| window.next == scan && cursor != ScanCursor::START;
+        let mut window = match self.replay.window.take().filter(|window| is_continued(window)) {
+            Some(window) if window.key_count() > 0 => window,
+            last => {
+                let node = self.locator.node;
+                let view = node.latest_view.get();
+                let node_count = view.map_or(1, |view| view.map.data_node_count().max(1));
+                let grown = last.map_or(0, |last| last.width.saturating_mul(WINDOW_GROWTH));
+                let width_min = count.max(SCAN_COUNT_MIN / node_count as u64);
+                let width = width_min.max(grown.min(SCAN_WIDE_COUNT_MAX));
+                let finder = node.layouts().finder(scan.namespace);
+                let reply = self.fetch_window(cursor, width, &finder)?;
+                let window = ScanWindow::new(scan, width, &reply, finder, node.hash_seed);
+                let Some(window) = window else { return Ok(reply) };
+                // A script usually makes a call for each key that it has listed.
+                self.replay.allow_guesses(window.key_count());
+                Box::new(window)
+            }
+        };
+        let page_count = usize::try_from(count.max(SCAN_COUNT_MIN)).unwrap_or(usize::MAX);
+        let page = window.take_page(page_count, self.state.protocol);
+        self.replay.window = Some(window);
+        Ok(page.into())
+    }
+
+    /// Returns the merged reply to a `SCAN` that gets up to `width` keys from each primary.
     ///
-    /// Writes wait while a script scans, and each page takes a round. So the later pages of a loop
-    /// examine more keys, though they return no more.
-    fn widened_scan(&mut self) -> Option<Reading> {
-        let args = Some(self.args)
-            .filter(|it| self.id == CommandId::Scan && it.len().is_multiple_of(2))?;
-        let cursor = ScanCursor::of_number(number::parse_u64(args.get(1))?)?;
-        let from = cursor.resume(&self.locator.node.layouts().finder(self.locator.namespace));
-        let given = (2..args.len())
-            .step_by(2)
-            .rfind(|&idx| args.is(idx, "count"))
-            .and_then(|idx| number::parse_u64(args.get(idx + 1)));
-        let view = self.locator.node.latest_view.get()?;
-        let count =
-            given.unwrap_or(1).max(SCAN_COUNT_MIN / view.map.data_node_count().max(1) as u64);
+    /// Writes wait while a script scans. So the later windows of a loop examine more keys, also if
+    /// few of them match.
+    fn fetch_window(&mut self, cursor: ScanCursor, width: u64, finder: &SlotFinder) -> Reply {
+        let args = self.args;
         let with = |more: &[&[u8]]| {
             encode_args(&Vec::from_iter(args.values().chain(more.iter().copied())))
         };
-        let page = if cursor == ScanCursor::START { 0 } else { self.replay.page_count };
-        self.replay.page_count = page + 1;
-        let wide_count = count.saturating_mul(2_u64.saturating_pow(page)).min(SCAN_WIDE_COUNT_MAX);
-        let [count, wide_count] = [count, count.max(wide_count)].map(|it| it.to_string());
-        let of_slot = with(&[b"COUNT", count.as_bytes()]);
-        let of_member = with(&[b"COUNT", wide_count.as_bytes(), b"LIMIT", count.as_bytes()]);
-        Some(Reading { from: from.position.slot, of_member, of_slot })
+        let number = if cursor == ScanCursor::START { 0 } else { self.replay.window_count };
+        self.replay.window_count = number + 1;
+        let wide_count = width.saturating_mul(2_u64.saturating_pow(number));
+        let wide_count = wide_count.min(SCAN_WIDE_COUNT_MAX).max(width).to_string();
+        let width = width.to_string();
+        let of_slot = with(&[b"COUNT", width.as_bytes()]);
+        let of_member = with(&[b"COUNT", wide_count.as_bytes(), b"LIMIT", width.as_bytes()]);
+        self.read(Reading { from: cursor.resume(finder).position.slot, of_member, of_slot })
     }
 
     /// Clears each slot that has entries or drafts.

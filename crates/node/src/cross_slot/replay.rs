@@ -22,6 +22,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::copies::{Copied, Need};
 use super::message::{Draft, Listener, SlotCall, Timing};
 use super::pops::Reports;
+use super::scan_window::ScanWindow;
 use super::survey::{Findings, Query};
 use super::time::SKEW_MAX_US;
 use crate::encoding::Parsed;
@@ -79,8 +80,10 @@ pub(crate) struct Replay {
     pub(crate) reports: Reports,
     /// The calls of the current run that may create a queue: the slot, and the call's number in it.
     pushes: Vec<(Slot, u64)>,
-    /// The pages that the running program has read in its latest `SCAN` loop.
-    pub(crate) page_count: u32,
+    /// The number of windows that the running program has fetched in its latest `SCAN` loop.
+    pub(crate) window_count: u32,
+    /// The last of them, unless the program has changed one of its remaining keys.
+    pub(crate) window: Option<Box<ScanWindow>>,
     /// The source of the random seeds of its scripts.
     pub(crate) seed: u64,
     /// The slot of its first channel, which sends all its messages so that they stay in order.
@@ -158,7 +161,8 @@ impl Replay {
     pub(crate) fn begin_program(&mut self, idx: usize, guesses_max: usize) {
         let guesses_max = guesses_max + std::mem::take(&mut self.repeated_count);
         (self.program_idx, self.guesses_left, self.publisher) = (idx, guesses_max, None);
-        self.page_count = 0;
+        self.window_count = 0;
+        self.window = None;
     }
 
     /// Lets the program make `count` more calls in this round, which do not depend on each other.
@@ -223,6 +227,7 @@ impl Replay {
     ///
     /// A limit, which must end the program.
     pub(crate) fn call(&mut self, slot: Slot, call: SlotCall) -> Result<Arc<[u8]>, Failure> {
+        self.window.take_if(|window| window.is_outdated_by(&call));
         let share = self.shares.entry(slot).or_default();
         let idx = share.made.len();
         share.has_diverged |= share.sent.get(idx) != Some(&call);

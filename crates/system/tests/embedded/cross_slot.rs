@@ -3,6 +3,7 @@
 use ringhold::Node;
 use ringhold_testkit::{Client, Cluster, eventually, is_error, send};
 
+use crate::caching::metric;
 use crate::cluster::{await_all, poll_until, replicated, start};
 use crate::layouts::SUM;
 use crate::multi_step::check;
@@ -167,6 +168,21 @@ fn scan_loop_of_a_script_takes_few_rounds_and_its_pages_can_be_unpacked() {
 }
 
 #[test]
+fn scan_loop_of_a_script_gets_no_key_that_it_has_deleted() {
+    let nodes = Cluster::of_three().embedded();
+    let client = &mut resp(&nodes[0]);
+    check(client, "EVAL \"for i = 1, 30000 do redis.call('set', '{a}' .. i, 1) end\" 1 a", "$-1");
+    // Every third page also deletes a hundred keys anywhere.
+    let clear = "local c, n, pages = '0', 0, 0 repeat local r = redis.call('scan', c) c = r[1] \
+        if #r[2] > 0 and redis.call('unlink', unpack(r[2])) ~= #r[2] then return -1 end \
+        n, pages = n + #r[2], pages + 1 \
+        for i = 1, pages % 3 == 0 and 100 or 0 do n = n + redis.call('del', '{a}' .. 100 * pages + i) end \
+        until c == '0' return n";
+    check(client, &format!("EVAL \"{clear}\" 0"), ":30000");
+    check(client, "DBSIZE", ":0");
+}
+
+#[test]
 fn scan_loop_of_a_script_deletes_keys_whose_hashes_collide() {
     let nodes = Cluster::of_three().embedded();
     let client = &mut resp(&nodes[0]);
@@ -176,6 +192,20 @@ fn scan_loop_of_a_script_deletes_keys_whose_hashes_collide() {
         c, n = r[1], n + redis.call('unlink', 'none', unpack(r[2])) until c == '0' return n";
     check(client, &format!("EVAL \"{clear}\" 0"), ":40000");
     check(client, "DBSIZE", ":0");
+}
+
+#[test]
+fn scan_loop_of_a_script_takes_no_round_for_most_pages() {
+    let nodes = Cluster::of_three().embedded();
+    let client = &mut resp(&nodes[0]);
+    check(client, "EVAL \"for i = 1, 25000 do redis.call('set', '{a}' .. i, 1) end\" 1 a", "$-1");
+    let clear = "local c, n = '0', 0 repeat local r = redis.call('scan', c, 'count', 1000) \
+        c, n = r[1], n + redis.call('unlink', '{a}', unpack(r[2])) until c == '0' return n";
+    check(client, &format!("EVAL \"{clear}\" 0"), ":25000");
+    let sum = |name| nodes.iter().map(|node| metric(node, name)).sum::<f64>();
+    eventually("the counters", || sum("atomic_transactions_total") > 0.0);
+    let round_count = sum("transaction_rounds_total");
+    assert!(round_count < 15.0, "{round_count}");
 }
 
 #[test]
