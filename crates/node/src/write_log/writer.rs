@@ -33,7 +33,7 @@ const TRANSACTION_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
 /// may split a transaction. Otherwise its writes would wait for as long as that lasts.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(2500);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A shorter file is not compacted, in bytes.
 pub const COMPACTION_LEN_MIN: u64 = 64 << 20;
 /// Nor is one below the memory in use divided by this, because the scan passes cached entries too.
@@ -88,6 +88,15 @@ struct Flush {
     waived: u64,
 }
 
+/// A section with transactions that a replay would not apply.
+#[derive(Debug)]
+struct Unconfirmed {
+    point: u64,
+    began_at: Instant,
+    /// Only from then on can the cluster confirm it.
+    synced_at: Option<Instant>,
+}
+
 /// The log of one member.
 #[derive(Debug, Default)]
 pub struct LogWriter {
@@ -102,8 +111,7 @@ pub struct LogWriter {
     retry_at: Instant,
     sync_at: Instant,
     synced: u64,
-    /// The sections with transactions that a replay would not apply, and when they began.
-    unconfirmed: VecDeque<(u64, Instant)>,
+    unconfirmed: VecDeque<Unconfirmed>,
     /// The last section with transactions.
     transaction_point: u64,
     waived: u64,
@@ -182,6 +190,9 @@ impl LogWriter {
                 self.scan_share_len = backlog_len / 2;
                 self.synced = point;
                 self.waived = waived;
+                for section in &mut self.unconfirmed {
+                    section.synced_at.get_or_insert(now);
+                }
                 progress.is_lagging = false;
             }
             Job::Complete { .. } => {
@@ -197,7 +208,7 @@ impl LogWriter {
     fn advance(&mut self, view: &View, ctx: BatchContext<'_>) -> WriterStep<'static> {
         let state = &ctx.node.write_log.state;
         let confirmed = view.map.write_log(view.me).map_or(0, |it| it.confirmed);
-        self.unconfirmed.retain(|(point, _)| *point > confirmed.max(self.waived));
+        self.unconfirmed.retain(|section| section.point > confirmed.max(self.waived));
         if self.has_safe_base() && !self.file.is_complete && self.file.encoder.len > 0 {
             self.job = Some(Job::Complete { number: self.file.number });
             return WriterStep::Again;
@@ -230,7 +241,7 @@ impl LogWriter {
 
     /// Returns the last point that a replay would reach.
     fn safe_point(&self) -> u64 {
-        self.unconfirmed.front().map_or(self.synced, |(point, _)| self.synced.min(point - 1))
+        self.unconfirmed.front().map_or(self.synced, |section| self.synced.min(section.point - 1))
     }
 
     fn has_safe_base(&self) -> bool {
@@ -253,7 +264,7 @@ impl LogWriter {
         progress.files_len = self.earlier_len + self.file.encoder.len;
         progress.synced = self.synced;
         progress.safe = self.safe_point();
-        progress.unconfirmed_since = self.unconfirmed.front().map(|(_, since)| *since);
+        progress.unconfirmed_since = self.unconfirmed.front().map(|section| section.began_at);
         progress.is_lagging
             || progress.requested.max(self.file.base_point.unwrap_or(0)) > self.synced
     }
@@ -278,7 +289,11 @@ impl LogWriter {
         let backlog_len = sections.iter().map(|it| it.records.len() as u64).sum();
         for section in sections.iter().filter(|it| it.has_transactions) {
             self.transaction_point = section.point;
-            self.unconfirmed.push_back((section.point, began_at));
+            self.unconfirmed.push_back(Unconfirmed {
+                point: section.point,
+                began_at,
+                synced_at: None,
+            });
         }
         let waived = self.waive(confirmed, ctx.now.instant);
         let offset = self.file.encoder.len;
@@ -307,9 +322,9 @@ impl LogWriter {
 
     /// Returns the point up to which transactions count without a confirmation.
     fn waive(&mut self, confirmed: u64, now: Instant) -> u64 {
-        let is_expired = |(_, since): &(u64, Instant)| now.since(*since) >= CONFIRMATION_TIMEOUT;
-        let is_stuck =
-            self.stuck_at == Some(confirmed) || self.unconfirmed.front().is_some_and(is_expired);
+        let synced_at = self.unconfirmed.front().and_then(|section| section.synced_at);
+        let is_expired = synced_at.is_some_and(|at| now.since(at) >= CONFIRMATION_TIMEOUT);
+        let is_stuck = self.stuck_at == Some(confirmed) || is_expired;
         self.stuck_at = is_stuck.then_some(confirmed);
         if !is_stuck {
             return self.waived;
