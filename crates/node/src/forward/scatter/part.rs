@@ -46,12 +46,12 @@ const PROBE_DELAY_MIN: Duration = Duration::from_millis(50);
 const NO_REPLY: &[u8] = b"-TRYAGAIN the node is unresponsive\r\n";
 
 impl Subject {
-    /// Returns the reply of `member` if it follows from the view, so that no request is needed.
-    fn known_reply(self, member: Member, view: &View, now: Instant) -> Option<&'static [u8]> {
+    /// Returns the reply of `member` if it follows from the map, so that no request is needed.
+    fn known_reply(self, member: Member, view: &View) -> Option<&'static [u8]> {
         match self {
             Self::Slots(empty_reply) => (!is_primary(view, member)).then_some(empty_reply),
             Self::Node => view.map.holds_no_slots(member).then_some(b"*0\r\n"),
-            Self::Settings => is_failed_over(view, member, now).then_some(NO_REPLY),
+            Self::Settings => None,
             Self::Cut => (!view.map.is_alive(member)).then_some(b"*0\r\n"),
             Self::Clients => (!view.map.is_alive(member)).then_some(b"$-1\r\n"),
         }
@@ -241,13 +241,13 @@ impl Part {
 
     /// Returns whether the part is in flight to a member that has since lost the slots for which it
     /// was to answer. That member may be alive and connected, and still never reply.
-    pub(super) fn is_superseded(&self, view: &View, now: Instant) -> bool {
+    pub(super) fn is_superseded(&self, view: &View) -> bool {
         let (&State::Sent(to, sent_under, _), Route::Member(_, subject)) = (&self.state, self.to)
         else {
             return false;
         };
         sent_under < view.map.idx
-            && (subject.known_reply(to, view, now).is_some()
+            && (subject.known_reply(to, view).is_some()
                 || matches!(subject, Subject::Slots(_)) && !view.map.is_alive(to))
     }
 
@@ -378,9 +378,7 @@ impl Part {
             Route::Member(member, subject) => {
                 // Do not skip a member based on an outdated map. With different maps, every member
                 // could appear to have no slots.
-                if let Some(reply) =
-                    subject.known_reply(member, ctx.view, ctx.now).filter(|_| is_known)
-                {
+                if let Some(reply) = subject.known_reply(member, ctx.view).filter(|_| is_known) {
                     self.state = State::Replied(reply.to_vec());
                     return None;
                 }
@@ -427,7 +425,14 @@ impl Part {
         self.frame.truncate(len);
         self.frame[0] = tag;
         self.send_count += 1;
-        self.state = State::Sent(to, echo, ctx.now);
+        // Such a member still gets the change, and applies it if it returns.
+        let is_unawaited = matches!(self.to, Route::Member(_, Subject::Settings))
+            && is_failed_over(ctx.view, to, ctx.now);
+        self.state = if is_unawaited {
+            State::Replied(NO_REPLY.to_vec())
+        } else {
+            State::Sent(to, echo, ctx.now)
+        };
         Some(to)
     }
 

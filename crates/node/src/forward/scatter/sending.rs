@@ -85,7 +85,7 @@ impl Scatter {
             *since = now;
         }
         let window = self.parts[self.finished_count..].iter_mut().take(WINDOW);
-        window.filter(|it| it.is_superseded(view, now)).for_each(|it| it.repeat(view.map.idx));
+        window.filter(|it| it.is_superseded(view)).for_each(|it| it.repeat(view.map.idx));
         let is_to_be_sent = |part: &Part| {
             let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
             matches!(part.to, Route::Member(..)) && is_known

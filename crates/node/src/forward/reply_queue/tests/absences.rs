@@ -65,11 +65,11 @@ fn request_from_before_a_missed_switch_is_not_sent_again() {
 }
 
 #[test]
-fn broadcast_does_not_wait_for_a_member_that_has_been_failed_over() {
+fn broadcast_reaches_a_member_that_has_been_failed_over_and_does_not_wait_for_it() {
     let mut fixture = Fixture::with_absent_member();
     fixture.now = fixture.now.after(Duration::from_secs(1));
     fixture.push(0, parts(&[Route::Member(ABSENT, Subject::Settings)], Merge::Each), "");
     fixture.look();
-    assert_eq!(fixture.sent, 0);
+    assert_eq!(fixture.sent, 1);
     fixture.expect_output("*1\r\n-TRYAGAIN the node is unresponsive\r\n");
 }
