@@ -22,6 +22,9 @@ use crate::telemetry::lock;
 /// Writes wait while a crash would undo a change of this age. The rest of the promised second is
 /// for the review, and for a report to reach the primary.
 const UNSAFE_TIME_MAX: Duration = Duration::from_millis(900);
+/// The disk is to blame for that if its write has taken this long. Otherwise the writer has waited
+/// for a shard, as beside a long script.
+const SLOW_WRITE_TIME: Duration = Duration::from_millis(400);
 /// A log that has been stalled for this long beside a current one is behind.
 const BEHIND_TIME: Duration = Duration::from_secs(1);
 /// After this long, a disk counts as failed.
@@ -66,13 +69,14 @@ pub(crate) struct Progress {
     pub(crate) unsynced_since: Option<Instant>,
     /// The start of the oldest section that a replay would leave out for its transactions.
     pub(crate) unconfirmed_since: Option<Instant>,
-    /// Whether the last write was late or had failed before.
+    /// Whether the last write was slow or had failed before.
     pub(crate) is_lagging: bool,
     pub(crate) error: Option<String>,
     /// The newest map that a shard may have applied.
     pub(crate) map_idx: MapIdx,
     stalled_since: Option<Instant>,
     is_stall_long: bool,
+    is_late: bool,
     is_left_behind: bool,
     sent: Option<(LogChange, Instant)>,
 }
@@ -178,7 +182,7 @@ impl LogProgress {
         }
         let record = view.map.write_log(view.me);
         let is_late = self.state.backlog_len() > 0 && is_overdue(progress.unsynced_since, now);
-        let is_stuck = progress.error.is_some() || is_late;
+        let is_stuck = progress.error.is_some() || is_late && progress.is_disk_slow(now);
         let is_unconfirmed = is_overdue(progress.unconfirmed_since, now);
         let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
         let has_failed = progress.error.is_some() || write_time >= FAILURE_TIME;
@@ -203,7 +207,7 @@ impl LogProgress {
             Brake::Off
         } else if has_failed && !cover.has_all {
             Brake::Refuse
-        } else if is_stuck || progress.has_lost_records || relies_on_reserve(view) {
+        } else if is_stuck || is_late || progress.has_lost_records || relies_on_reserve(view) {
             Brake::Wait
         } else if is_unconfirmed && !without(Rule::LogConfirmationWait) {
             mark("log.confirmation-wait");
@@ -213,6 +217,7 @@ impl LogProgress {
         };
         self.state.set_limits(backlog_len_max, brake);
 
+        progress.is_late = is_late;
         let status = progress.status(view);
         let wanted = progress.wanted.max(view.map.wanted_sync_point());
         let change = if view.map.reserves().iter().any(|it| it.member == view.me) {
@@ -233,7 +238,7 @@ impl LogProgress {
 }
 
 /// Returns whether the changes from `since` on have been at risk for too long.
-pub(crate) fn is_overdue(since: Option<Instant>, now: Instant) -> bool {
+fn is_overdue(since: Option<Instant>, now: Instant) -> bool {
     since.is_some_and(|since| now.since(since) >= UNSAFE_TIME_MAX)
 }
 
@@ -244,7 +249,13 @@ fn relies_on_reserve(View { map, me, .. }: &View) -> bool {
 }
 
 impl Progress {
-    /// Returns for how long the log has been stalled, if it is.
+    /// Returns whether the write in progress has put the changes at risk for too long.
+    pub(crate) fn is_disk_slow(&self, now: Instant) -> bool {
+        is_overdue(self.unsynced_since, now)
+            && self.writing_since.is_some_and(|since| now.since(since) >= SLOW_WRITE_TIME)
+    }
+
+    /// Returns for how long the disk has been stalled, if it is.
     fn note_stall(&mut self, is_stuck: bool, now: Instant) -> Option<Duration> {
         if is_stuck || self.is_lagging {
             return Some(now.since(*self.stalled_since.get_or_insert(now)));
@@ -259,7 +270,7 @@ impl Progress {
             LogStatus::Behind
         } else if !self.is_whole {
             LogStatus::Starting
-        } else if self.stalled_since.is_some() && !view.is_standalone() {
+        } else if (self.is_late || self.stalled_since.is_some()) && !view.is_standalone() {
             LogStatus::Stalled
         } else {
             LogStatus::Current

@@ -21,7 +21,6 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::file::{Encoder, Generations, Mark, Origin};
-use crate::log_progress::is_overdue;
 use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
 
@@ -175,8 +174,8 @@ impl LogWriter {
     /// Takes the result of the job, or the text of its error.
     pub fn finish(&mut self, result: Result<(), String>, node: &NodeState, now: Instant) {
         let progress = &mut *node.write_log.lock();
+        let is_slow = progress.is_disk_slow(now);
         progress.writing_since = None;
-        let is_late = is_overdue(progress.unsynced_since, now);
         let has_failed_before = mem::replace(&mut progress.error, result.err()).is_some();
         if progress.error.is_some() {
             self.retry_at = now.after(RETRY_INTERVAL);
@@ -201,7 +200,7 @@ impl LogWriter {
             }
             Job::Remove { .. } => {}
         }
-        progress.is_lagging |= is_late || has_failed_before;
+        progress.is_lagging |= is_slow || has_failed_before;
     }
 
     /// Takes the next step while no job is due.

@@ -186,11 +186,12 @@ fn writes_wait_before_a_crash_could_undo_more_than_a_second_of_them() {
         log.pass_period();
         let World { shards, node, now, .. } = &log.world;
         while is_syncing && !matches!(log.writer.poll(shards, node, *now), WriterStep::Run(_)) {}
-        for (more_ms, brake) in [(300, Brake::Off), (450, Brake::Wait)] {
+        for (more_ms, brake) in [(300, Brake::Off), (450, Brake::Wait), (2000, Brake::Wait)] {
             let at = now.instant.after(Duration::from_millis(more_ms));
             node.write_log.review(&view_of(&map()), node.budget.limit(), at);
             assert_eq!(node.write_log.state.brake(), brake, "after {more_ms} ms more");
         }
+        assert_eq!(node.write_log.summary().is_stalled, is_syncing, "only a disk is blamed");
         log.sync();
         assert_eq!(log.world.node.write_log.state.brake(), Brake::Off);
     }
