@@ -158,7 +158,7 @@ fn removal_of_an_awaited_node_reports_its_loss() {
 fn data_directory_without_snapshots_gets_a_warning_for_protected_entries() {
     let folder = Folder::default();
     let node = Server::start("a", &["--data-dir", &folder.arg("data"), "--snapshot-dir=none"]);
-    node.command("SET job 1");
+    node.command("SET page 1 EX 3600");
     node.await_problems(&[]);
     check(&node, "ns update default --no-eviction", 0, "");
     node.await_problems(&["no-snapshots"]);
