@@ -69,7 +69,8 @@ fn broadcast_reaches_a_member_that_has_been_failed_over_and_does_not_wait_for_it
     let mut fixture = Fixture::with_absent_member();
     fixture.now = fixture.now.after(Duration::from_secs(1));
     fixture.push(0, parts(&[Route::Member(ABSENT, Subject::Settings)], Merge::Each), "");
-    fixture.look();
-    assert_eq!(fixture.sent, 1);
+    let mut recipients = Vec::new();
+    fixture.queue.poll(context(fixture.now, &fixture.view), |to, _| recipients.push(to));
+    assert_eq!(recipients, [ABSENT]);
     fixture.expect_output("*1\r\n-TRYAGAIN the node is unresponsive\r\n");
 }
