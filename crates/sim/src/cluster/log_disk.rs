@@ -77,6 +77,13 @@ impl LogDisk {
         Ok(())
     }
 
+    /// Returns whether the newest file has yet to replace an earlier one.
+    pub(super) fn is_compacting(&self) -> bool {
+        self.files
+            .last_key_value()
+            .is_some_and(|((_, number), file)| *number > 1 && !file.is_complete)
+    }
+
     /// Drops or garbles bytes that were not synced.
     pub(super) fn lose_power(&mut self, prng: &mut Prng) {
         for File { bytes, synced_len, .. } in self.files.values_mut() {

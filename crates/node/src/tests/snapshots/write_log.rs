@@ -197,6 +197,30 @@ fn writes_wait_before_a_crash_could_undo_more_than_a_second_of_them() {
     }
 }
 
+fn unconfirmed_section(_seed: u64) {
+    let log = Logged::protecting();
+    let World { node, now, .. } = &log.world;
+    node.write_log.lock().unconfirmed_since = Some(now.instant);
+    for (age_ms, brake) in [(800, Brake::Off), (950, Brake::Wait)] {
+        let at = now.instant.after(Duration::from_millis(age_ms));
+        node.write_log.review(&view_of(&map()), node.budget.limit(), at);
+        assert_eq!(node.write_log.state.brake(), brake, "after {age_ms} ms");
+    }
+}
+
+#[test]
+fn writes_wait_while_an_old_section_is_unconfirmed() {
+    unconfirmed_section(0);
+}
+
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_for_the_brake_is_needed() {
+    use ringhold_cluster::testing::mutants::{Rule, fails_within};
+
+    fails_within(10, Rule::LogConfirmationWait, unconfirmed_section);
+}
+
 #[test]
 fn cache_writes_nothing() {
     let mut log = Logged::protecting();

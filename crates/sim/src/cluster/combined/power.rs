@@ -21,6 +21,7 @@ use super::ledger::{Ledger, Stage};
 use super::plan::{Plan, one_of};
 use crate::check::Anomaly;
 use crate::cluster::faults::random_index;
+use crate::cluster::log_disk::LogDisk;
 use crate::cluster::{Cluster, KEYS_MAX, Variant, newest_map};
 use crate::coverage::{Minimum, minimum};
 use crate::faults::KindSet;
@@ -232,9 +233,13 @@ impl System for Power {
         }
         self.ledger.borrow_mut().errors.clear();
         let stage = self.ledger.borrow().stage;
+        // Compactions are short, so few scenarios would meet one by chance.
+        let is_compacting =
+            self.cluster.conditions.log_disks.borrow().values().any(LogDisk::is_compacting);
+        let odds = if is_compacting { 10 } else { 80 };
         if stage == Stage::Waiting && self.plan().is_in_force(world) {
             self.ledger.borrow_mut().stage = Stage::Running;
-        } else if now < self.until && prng.chance(1, 80) && self.is_healed(world) {
+        } else if now < self.until && prng.chance(1, odds) && self.is_healed(world) {
             let mut script = self.scenario(world, &mut prng);
             script.sort_by_key(|(delay_ms, _)| *delay_ms);
             let at = |delay_ms: u64| Moment(now.0 + delay_ms * MILLISECOND);

@@ -157,3 +157,24 @@ fn reserve_ends_once_the_primary_has_a_whole_log() {
     report(&mut map, a, LogStatus::Current, 2);
     assert!(!map.needs_files_of(b) && map.write_log(b).is_none());
 }
+
+#[test]
+fn stalled_log_keeps_the_current_one_in_reserve() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Stalled, 1);
+    apply(&mut map, Command::DeclareDead { member: b, term: None });
+    let batch = all(&map);
+    apply(&mut map, Command::RemoveReplica { batch, by: a, victim: b, is_planned: false });
+    assert!(map.holds_no_slots(b) && map.needs_files_of(b));
+}
+
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_for_reserves_is_needed() {
+    use crate::testing::mutants::{Rule, fails_within};
+
+    fn last_log_leaves(_seed: u64) {
+        with_reserve();
+    }
+    fails_within(10, Rule::LogReserve, last_log_leaves);
+}
