@@ -71,7 +71,7 @@ fuzz_target!(|data: &[u8]| {
     let mut model = Model::default();
     let mut now = UnixTime(1_800_000_000_000);
     let mut readers = Vec::new();
-    for op in data.chunks_exact(6) {
+    for op in data.as_chunks::<6>().0 {
         let ns = NamespaceId(u16::from(op[0] >> 7));
         // Keys fall into a few slots, and some are longer than a quarter of a segment.
         let mut key = format!("{{{}}}{}", op[1] % 7, op[2] % 61).into_bytes();
