@@ -197,10 +197,13 @@ pub(super) fn is_at_rest(world: &World) -> bool {
 /// Returns the state of `key` on its primary.
 fn state_of(key: &str, world: &World) -> State {
     let map = newest_map(world).expect("the cluster is healthy");
-    let slot_on = |node: &Node| node.slot_of(DATABASE, key.as_bytes());
-    let is_primary = |node: &&Node| map.slot(slot_on(node)).primary == node.controller().me();
+    // The nodes disagree on the slot while the map of a switch is on its way.
+    let is_at_home =
+        map.home(DATABASE).is_some() || map.colocations().is_at_home(DATABASE, key.as_bytes());
+    let slot = if is_at_home { Slot::home_of(DATABASE) } else { Slot::of_key(key.as_bytes()) };
+    let is_primary = |node: &&Node| map.slot(slot).primary == node.controller().me();
     let node = nodes(world).find(is_primary).expect("every slot has a primary");
-    let at = KeyHash { slot: slot_on(node), hash: HashSeed::new(HASH_SEED).hash(key.as_bytes()) };
+    let at = KeyHash { slot, hash: HashSeed::new(HASH_SEED).hash(key.as_bytes()) };
     let shard = node.shards().read(node.shards().shard_of(at.slot));
     let Lookup::Hit(entry) = shard.store().peek(DATABASE, key.as_bytes(), at, UnixTime(0)) else {
         return State::default();
