@@ -179,6 +179,7 @@ impl Collection {
         let (len, list) = (self.by_position.count(), &mut self.by_position);
         match edit {
             Edit::Put(element) if self.kind == Kind::List => {
+                self.cursors.iter_mut().for_each(TransferCursor::note_chunk);
                 list.insert(len, NewRecord::name(element));
             }
             Edit::Put(element) => self.put(element, garbage),

@@ -167,6 +167,33 @@ fn packed_collections_match_the_model_until_they_become_trees() {
 }
 
 #[test]
+fn list_that_is_still_arriving_is_passed_on_in_order() {
+    let garbage = &mut Garbage::default();
+    let mut source = Model::new(Kind::List, 2000).filled();
+    let mut relay = empty(Kind::List);
+    let mut target = empty(Kind::List);
+    source.begin_transfer(1);
+    relay.begin_transfer(2);
+    loop {
+        let arriving = source.next_chunk(1, 1000);
+        if let Chunk::Elements(chunk) = &arriving {
+            relay.apply(chunk.delta(), garbage);
+            target.apply(chunk.delta(), garbage);
+        }
+        match relay.next_chunk(2, 100) {
+            Chunk::Elements(chunk) => target.apply(chunk.delta(), garbage),
+            Chunk::Lost => {
+                target = empty(Kind::List);
+                relay.begin_transfer(2);
+            }
+            Chunk::Done if matches!(arriving, Chunk::Done) => break,
+            Chunk::Done => {}
+        }
+    }
+    assert!(source.view(UnixTime(0)).iter().eq(target.view(UnixTime(0)).iter()));
+}
+
+#[test]
 fn transfer_with_concurrent_edits_produces_an_equal_collection() {
     for kind in KINDS {
         let (mut model, garbage) = (Model::new(kind, 2000), &mut Garbage::default());

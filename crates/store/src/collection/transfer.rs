@@ -24,6 +24,8 @@ pub(super) struct TransferCursor {
     /// For a stream, the next name and the last one to send. Later names arrive as deltas, so a
     /// fast producer cannot prolong the transfer.
     names: [Box<[u8]>; 2],
+    /// Whether the receiver's copy is no longer a prefix of the list.
+    is_spoiled: bool,
 }
 
 /// The next step of a transfer.
@@ -33,13 +35,19 @@ pub enum Chunk {
     Elements(DeltaWriter),
     /// The receiver has every element.
     Done,
-    /// The cursor may have been replaced, so the transfer must begin again.
+    /// The cursor is spoiled or may have been replaced, so the transfer must begin again.
     Lost,
 }
 
 impl TransferCursor {
     pub(super) fn names_len(&self) -> usize {
         self.names[0].len() + self.names[1].len()
+    }
+
+    /// Notes that the list has itself received a chunk. The receiver appends that to its prefix,
+    /// and so ahead of the elements that it has yet to get.
+    pub(super) fn note_chunk(&mut self) {
+        self.is_spoiled |= self.next.is_some();
     }
 
     /// Applies a list edit to the length of the receiver's prefix.
@@ -63,7 +71,7 @@ impl Collection {
         }
         let last = self.view(UnixTime(0)).iter().next_back().filter(|_| self.kind == Kind::Stream);
         let names = [Box::default(), last.unwrap_or_default().name[..].into()];
-        cursors.push(TransferCursor { id, next: Some(0), names });
+        cursors.push(TransferCursor { id, next: Some(0), names, is_spoiled: false });
         self.cursors = cursors.into();
     }
 
@@ -75,6 +83,9 @@ impl Collection {
         let Some(idx) = self.cursors.iter().position(|cursor| cursor.id == id) else {
             return if self.cursors.len() == CURSORS_MAX { Chunk::Lost } else { Chunk::Done };
         };
+        if self.cursors[idx].is_spoiled {
+            return Chunk::Lost;
+        }
         let Some(from) = self.cursors[idx].next else { return Chunk::Done };
         let (view, mut chunk) = (self.view(UnixTime(0)), DeltaWriter::new(self.kind));
         let mut add = |stored: Stored<'_>| {
