@@ -2,8 +2,8 @@
 //!
 //! - **Room.** A node has room while its slots' share of all data, spread evenly over the slots, is
 //!   at most two thirds of its memory and of the quota. While all have, nothing is evicted or
-//!   refused. A home counts in full while it cannot spread: all keys are pinned, or a member with
-//!   slots is down.
+//!   refused. A home counts in full while it cannot spread: all keys are pinned, or two nodes are
+//!   down, which can leave slots without a replica or the cluster without a quorum.
 //! - **Promptness.** [`SETTLE_TIME`] after a fault has ended, or after one node has gone silent,
 //!   the other nodes reply without an error and within the [ledger](super::ledger)'s bound.
 //! - **Durability.** An entry stays unless one of its two slots has lost every replica, or it may
@@ -184,10 +184,8 @@ fn is_home_stuck(world: &World, map: &Map, plan: &Plan) -> bool {
     let Some(record) = map.colocation(DATABASE).filter(|record| record.has_rules()) else {
         return false;
     };
-    let running = running_members(world, map);
-    let is_running = |member: &Member| running.values().any(|other| other == member);
-    !plan.is_learning() && record.slot_count(&Rule::everything()) > 0
-        || !map.configs().all(|(config, _)| config.isr.iter().all(is_running))
+    let down_count = world.of_kind(HostKind::Node).count() - running_members(world, map).len();
+    !plan.is_learning() && record.slot_count(&Rule::everything()) > 0 || down_count > 1
 }
 
 fn is_silent(world: &World, id: HostId) -> bool {

@@ -22,12 +22,16 @@ use crate::machine::{Output, Outputs};
 
 /// A write log has a short block for each shard and sync.
 const LOG_BLOCKS_PER_TICK: usize = 100;
+/// A snapshot has a block for each slot with entries. A tick loads one, and one more for this many
+/// bytes of the file, so that a small load can be interrupted and a large one takes about a second.
+const LEN_PER_FURTHER_BLOCK: usize = 1 << 20;
 
 /// The warm restart of one process.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     restart: WarmRestart,
     load: Option<(Load<Cursor<Vec<u8>>>, LoadRequest)>,
+    blocks_per_tick: usize,
     replay: Option<Replay<Cursor<Vec<u8>>>>,
     spanned: Vec<NamespaceId>,
 }
@@ -37,6 +41,7 @@ impl Snapshots {
         Box::new(Self {
             restart: WarmRestart::new(true),
             load: None,
+            blocks_per_tick: 1,
             replay: None,
             spanned: Vec::new(),
         })
@@ -61,13 +66,14 @@ impl Node {
         self.conditions.snapshot_files.borrow_mut().insert(view.me, file);
     }
 
-    /// Advances the warm restart. A load takes a tick per block, so that faults can interrupt it.
+    /// Advances the warm restart.
     pub(super) fn step_snapshots(&mut self, now: Now, out: &mut Outputs) {
         let is_member = self.controller().me().is_some() && !self.has_exited;
         let Some(snapshots) = self.snapshots.as_mut().filter(|_| is_member) else { return };
         let view = Arc::clone(self.machine.controller().view());
         if let Some((mut load, request)) = snapshots.load.take() {
-            match load.step(&self.shards, self.worker.node(), now) {
+            let step = |_| load.step(&self.shards, self.worker.node(), now).transpose();
+            match (0..snapshots.blocks_per_tick).find_map(step).transpose() {
                 Ok(None) => snapshots.load = Some((load, request)),
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
@@ -123,6 +129,7 @@ impl Node {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {
+            snapshots.blocks_per_tick = 1 + file.len() / LEN_PER_FURTHER_BLOCK;
             let load = Load::begin(Cursor::new(file.clone()), request, map, &self.shards);
             snapshots.load = load.ok().map(|load| (load, request.clone()));
         }
