@@ -46,8 +46,8 @@ pub(crate) struct Mover {
     /// The map of the last poll.
     map_idx: u64,
     plan_at: Instant,
-    /// Whether a planner is indexing its home, so that the next plan is due at once.
-    is_indexing: bool,
+    /// Whether the next plan continues an index or ends a pause, and so needs a timer.
+    is_plan_early: bool,
     report_at: Instant,
 }
 
@@ -80,13 +80,11 @@ impl Mover {
             || node.samples.has_waiting()
     }
 
-    /// Returns when a round or an index needs the next poll.
+    /// Returns when a round, an index or a pause needs the next poll.
     #[inline]
     pub(crate) fn poll_at(&self) -> Option<Instant> {
-        if self.is_indexing {
-            return Some(self.plan_at);
-        }
-        self.task.as_ref().map(|it| it.poll_at)
+        let plan_at = self.is_plan_early.then_some(self.plan_at);
+        self.task.iter().map(|task| task.poll_at).chain(plan_at).min()
     }
 
     /// Returns the copies in flight and the number of the first, for an event on them.
@@ -121,8 +119,12 @@ impl Mover {
         }
         if has_waiting || is_new_map || now >= self.plan_at {
             self.plan(ctx);
-            self.is_indexing = self.planners.values().any(|planner| planner.is_indexing);
-            self.plan_at = if self.is_indexing { now } else { now.after(PLAN_INTERVAL) };
+            let next_at = |planner: &Planner| {
+                if planner.is_indexing { Some(now) } else { planner.pause_end(now) }
+            };
+            let early_at = self.planners.values().filter_map(next_at).min();
+            self.is_plan_early = early_at.is_some();
+            self.plan_at = early_at.unwrap_or_else(|| now.after(PLAN_INTERVAL));
         }
     }
 

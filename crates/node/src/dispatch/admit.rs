@@ -84,7 +84,7 @@ pub(super) fn admit(
         }
     }
     if !state.watched.is_empty() && env.view.is_some() && request.is(CommandId::Exec) {
-        end_moved_watches(state, env);
+        follow_moved_watches(state, env);
     }
     if let Some(text) = request.id_text() {
         request.id = Some(request_id::check(text, request, state)?);
@@ -118,8 +118,8 @@ fn reserve_copies(request: &Request<'_>, state: &ConnectionState) -> Flow {
     })
 }
 
-/// Makes the watch of a key that has moved fail in the key's new slot.
-fn end_moved_watches(state: &mut ConnectionState, &Env { shards, node, .. }: &Env<'_>) {
+/// Makes the watch of a key that has moved refer to the new slot, which has inherited it.
+fn follow_moved_watches(state: &mut ConnectionState, &Env { shards, node, .. }: &Env<'_>) {
     for (&(namespace, _), watched) in &mut state.watched {
         let slot = node.layouts().slot_of(namespace, &watched.key);
         if slot != watched.at.slot {
@@ -127,7 +127,6 @@ fn end_moved_watches(state: &mut ConnectionState, &Env { shards, node, .. }: &En
                 shards.write(shards.shard_of(watched.at.slot)).unwatch(namespace, watched.at);
             }
             watched.at.slot = slot;
-            watched.token.issuer = None;
         }
     }
 }

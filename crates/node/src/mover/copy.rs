@@ -1,4 +1,4 @@
-//! Sends the moving entries and client records of this member's slots to their target slots.
+//! Sends the moving entries, client records and watches of this member's slots to their target slots.
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::colocation::{Obstacle, Reason, Round};
@@ -102,6 +102,9 @@ impl Copy {
         if self.is_exported && !without(Rule::CopyClientRecords) {
             ctx.shards.read_each().for_each(|shard| self.pages.add_records(&shard, round));
         }
+        if self.is_exported && ctx.view.map.has_version_6() {
+            ctx.shards.read_each().for_each(|shard| self.pages.add_watches(&shard, round));
+        }
         Ok(is_busy)
     }
 
@@ -109,17 +112,21 @@ impl Copy {
         let (mut requests, mut len) = (Vec::new(), 0);
         while len < WINDOW_LEN
             && requests.len() < WINDOW_COUNT
-            && let Some(Page { slot, changes }) = self.pages.pop()
+            && let Some(page) = self.pages.pop()
         {
-            len += changes.len();
+            len += page.encoded_len();
+            let Page { slot, changes, watches } = page;
+            let has_watches = !watches.is_empty();
             let args = [
                 b"CLUSTER",
                 &b"MOVE-PAGE"[..],
                 &slot.to_bytes(),
                 &round.phase_id.to_bytes(),
                 &changes.finish(),
+                &round.namespace.to_bytes(),
+                &watches.to_bytes(),
             ];
-            requests.push((slot, encode_args(&args)));
+            requests.push((slot, encode_args(if has_watches { &args } else { &args[..5] })));
         }
         if !requests.is_empty() {
             mark("move.copied");

@@ -17,7 +17,7 @@ use crate::colocation::samples::Sample;
 use crate::cross_slot::coordinator::Context;
 
 /// The least time between two rounds, in which the held commands on all keys run.
-const PAUSE_MIN: Duration = Duration::from_millis(30);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The pause after a failed round doubles up to this many times, from one second.
 const DOUBLINGS_MAX: u32 = 9;
 /// A move that would restart scans waits while one has continued this recently, up to a limit.
@@ -37,8 +37,7 @@ pub(super) struct Planner {
     /// The proposal that the record with this version does not show yet.
     proposal: Option<(MapIdx, ColocationChange)>,
     propose_at: Instant,
-    /// The last time at which no round could begin.
-    busy_at: Instant,
+    gap: Gap,
     /// Since when the rules in force have differed from the wanted ones.
     unsettled_since: Option<Instant>,
     /// The other node with most of the home's clients, and since when.
@@ -51,9 +50,36 @@ pub(super) struct Planner {
     pub(super) is_indexing: bool,
 }
 
+/// Whether a round could begin. The pause counts from the first poll that finds so: the last poll
+/// of a round may be long before its end, and rounds without a gap would starve the held commands.
+#[derive(Clone, Copy, Debug, Default)]
+enum Gap {
+    #[default]
+    Closed,
+    Since(Instant),
+}
+
+impl Gap {
+    fn open(&mut self, now: Instant) {
+        if matches!(self, Self::Closed) {
+            *self = Self::Since(now);
+        }
+    }
+
+    fn has_lasted(self, pause: Duration, now: Instant) -> bool {
+        matches!(self, Self::Since(since) if now.since(since) >= pause)
+    }
+}
+
 impl Planner {
     pub(super) fn observe(&mut self, samples: Vec<Sample>, now: Instant) {
         self.policy.observe(samples, now);
+    }
+
+    /// Returns when the pause between two rounds ends, if that is after `now`.
+    pub(super) fn pause_end(&self, now: Instant) -> Option<Instant> {
+        let Gap::Since(since) = self.gap else { return None };
+        Some(since.after(PAUSE_MIN)).filter(|end| *end > now && self.unsettled_since.is_some())
     }
 
     /// Returns the change to propose now.
@@ -65,8 +91,10 @@ impl Planner {
         let (map, now, unused) = (&ctx.view.map, ctx.now.instant, Colocation::default());
         let record = map.colocation(namespace).unwrap_or(&unused);
         // A round would hold its keys until a timeout, for the vote of a silent member.
-        if !map.may_move_keys(namespace) || neighbors::would_stall_round(ctx.view, now) {
-            self.busy_at = now;
+        if map.may_move_keys(namespace) && !neighbors::would_stall_round(ctx.view, now) {
+            self.gap.open(now);
+        } else {
+            self.gap = Gap::Closed;
             self.proposal.take_if(|it| matches!(it.1, ColocationChange::Begin { .. }));
         }
         // The policy goes on while no round can begin, because only it notices an overflow.
@@ -170,7 +198,7 @@ impl Planner {
             && home.size().key_count == 0
             && home.ctx.view.map.running_job().is_some_and(|it| it.kind == JobKind::Restore);
         let is_loading = home.ctx.node.loading.is_active() && !is_cleared;
-        (!awaits_scan && !self.is_indexing && now.since(self.busy_at) >= pause && !is_loading).then(
+        (!awaits_scan && !self.is_indexing && self.gap.has_lasted(pause, now) && !is_loading).then(
             || ColocationChange::Begin {
                 as_of,
                 slot_count: home.slots_per_round(&step) >> halvings,

@@ -16,7 +16,7 @@ use ringhold_store::collection::{Built, Collection, imported};
 use ringhold_store::entry::{Change, Decision, Log, OldEntry, Put, UpdateError, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::Version;
-use ringhold_types::id::NamespaceId;
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
@@ -202,6 +202,18 @@ impl ShardState {
             self.log.watches.invalidate(namespace, has_moved);
             self.log.leases.end_slots(namespace, targets);
             self.log.marks.iter_mut().for_each(|it| it.mark_all());
+        }
+        if all.switch_count == old.switch_count.wrapping_add(1) {
+            self.log.watches.admit_arrivals(self.detached_watches_max());
+        }
+        // Every target votes in the copy phase, so none keeps the arrivals of an aborted round.
+        match &all.round {
+            Some(round) if round.phase == Phase::Copy => {
+                self.log.watches.expect_arrivals(round.phase_id);
+            }
+            Some(round)
+                if round.phase == Phase::Confirm && all.switch_count == old.switch_count => {}
+            Some(_) | None => self.log.watches.expect_arrivals(MapIdx(0)),
         }
     }
 }

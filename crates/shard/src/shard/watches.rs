@@ -1,5 +1,5 @@
 //! The shard's interface to watched keys ([`crate::shard::watch`]). A token is valid only as long
-//! as its slot keeps the same primary.
+//! as the slot of its key keeps the same primary.
 
 use ringhold_cluster::map::colocation::epoch_after;
 use ringhold_store::entry::Lookup;
@@ -9,7 +9,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::{Key, ShardState};
-use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, Issuer, Token};
+use crate::shard::watch::{Arrival, DETACHED_MAX, DETACHED_MIN, Issuer, MovedWatch, Token};
 
 impl ShardState {
     /// Starts watching `key` and returns the token for [`ShardState::is_changed`].
@@ -26,8 +26,31 @@ impl ShardState {
 
     /// Lets a watch continue without a session, for a limited time.
     pub fn detach_watch(&mut self, at: KeyHash, token: Token, now: Now) {
-        let count_max = DETACHED_MIN.max(DETACHED_MAX / self.limit_divisor);
-        self.log.watches.detach(at, token, now.instant, count_max);
+        self.log.watches.detach(at, token, now.instant, self.detached_watches_max());
+    }
+
+    pub(super) fn detached_watches_max(&self) -> usize {
+        DETACHED_MIN.max(DETACHED_MAX / self.limit_divisor)
+    }
+
+    /// Keeps the watches of a key that is moving to `slot`, until the round switches or aborts.
+    pub fn import_watch(
+        &mut self,
+        namespace: NamespaceId,
+        slot: Slot,
+        watch: MovedWatch,
+        now: Now,
+    ) {
+        if let Some(receiver) = self.issuer(namespace, slot) {
+            let at = KeyHash { slot, hash: self.log.seed.hash(&watch.key) };
+            self.log.watches.add_arrival(Arrival {
+                watch,
+                namespace,
+                at,
+                receiver,
+                since: now.instant,
+            });
+        }
     }
 
     /// Ends a detached watch, if this shard has it.
@@ -41,8 +64,7 @@ impl ShardState {
     /// change once the entry has been removed.
     #[must_use]
     pub fn is_changed(&self, at: KeyHash, token: Token) -> bool {
-        token.issuer != self.issuer(token.namespace, at.slot)
-            || self.log.watches.is_changed(token.namespace, at, token.stamp)
+        self.log.watches.is_changed(at, token, self.issuer(token.namespace, at.slot))
     }
 
     /// Returns the number of watched keys in this shard.
@@ -57,7 +79,7 @@ impl ShardState {
     }
 
     /// A token of a home is valid in no hashed slot, and the reverse.
-    fn issuer(&self, namespace: NamespaceId, slot: Slot) -> Option<Issuer> {
+    pub(super) fn issuer(&self, namespace: NamespaceId, slot: Slot) -> Option<Issuer> {
         let view = self.replicas()?.view();
         let count = u32::from(slot == Slot::home_of(namespace));
         Some(Issuer { member: view.me, epoch: epoch_after(view.map.slot(slot).epoch, count) })

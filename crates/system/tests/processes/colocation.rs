@@ -88,6 +88,52 @@ fn database_with_entries_changes_its_layout() {
 }
 
 #[test]
+fn watch_outlasts_moves_and_misses_no_change() {
+    let nodes = Cluster::of_three().bootstrapped(&[]);
+    let a = &nodes[0];
+    let move_keys = |flag: &str, place: &str| {
+        assert_eq!(ringhold(a, &["ns", "update", "default", flag, ""]).0, Some(0));
+        eventually(place, || output(a, "status").contains(place));
+    };
+    let gather = || move_keys("--pin", "is together");
+    let spread = || move_keys("--release", "is spread");
+    // The commands that run after the key has been watched, and whether `EXEC` must then commit.
+    let cases: [(&[&str], bool); 4] = [
+        (&[], true),
+        (&["SET present:KEY w"], false),
+        (&["SET absent:KEY v", "DEL absent:KEY"], false),
+        (&["EXPIRE present:KEY 1000", "PERSIST present:KEY"], false),
+    ];
+    let journeys: [&[&dyn Fn()]; 3] = [&[&gather], &[&spread], &[&gather, &spread]];
+    for (journey_idx, journey) in journeys.into_iter().enumerate() {
+        let mut watchers = Vec::new();
+        for (node_idx, node) in nodes.iter().enumerate() {
+            for (case_idx, case) in cases.iter().enumerate() {
+                for stop in 0..=journey.len() {
+                    let key = format!("{journey_idx}-{node_idx}-{case_idx}-{stop}");
+                    a.command(&format!("SET present:{key} v"));
+                    let mut client = Client::connect(&node.resp);
+                    assert_eq!(client.request(&format!("WATCH present:{key} absent:{key}")), "+OK");
+                    watchers.push((client, key, case, stop));
+                }
+            }
+        }
+        for reached in 0..=journey.len() {
+            for (_, key, (changes, _), _) in watchers.iter().filter(|watcher| watcher.3 == reached)
+            {
+                changes.iter().for_each(|change| drop(a.command(&change.replace("KEY", key))));
+            }
+            journey.get(reached).inspect(|step| step());
+        }
+        for (mut client, key, &(_, commits), _) in watchers {
+            client.request("MULTI");
+            client.request(&format!("SET present:{key} committed"));
+            assert_eq!(client.request("EXEC").is_array(), commits, "{key}");
+        }
+    }
+}
+
+#[test]
 fn pinned_keys_are_shown_and_survive_a_kill_and_a_restore() {
     let ([a, b, mut c], folder) =
         (Cluster::of_three().learning().production_timeouts().joined(&[]), Folder::default());

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_request::error::Failure;
 use ringhold_shard::access::with_eviction;
+use ringhold_shard::watch::MovedWatch;
 use ringhold_shard::{Key, ShardState, effect};
 use ringhold_store::entry::Eviction;
 use ringhold_store::hash::KeyHash;
@@ -25,8 +26,8 @@ fn decoded<T: Decode>(idx: usize, call: &Call<'_, '_>) -> Result<T, Failure> {
     T::from_bytes(call.args.get(idx)).map_err(|_| Failure::SYNTAX)
 }
 
-/// `CLUSTER MOVE-PAGE slot phase changes`. The router has checked the phase. After a
-/// failure the round aborts, and its sweep deletes what has been written.
+/// `CLUSTER MOVE-PAGE slot phase changes [namespace watches]`. The router has checked the phase.
+/// After a failure the round aborts, and its sweep deletes what has been written.
 pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, node, now) = (decoded::<Slot>(2, call)?, call.node, call.now);
     let (_, changes) = effect::read(call.args.get(4)).map_err(|_| Failure::SYNTAX)?;
@@ -66,6 +67,13 @@ pub(super) fn move_page(call: &mut Call<'_, '_>) -> CommandResult {
         }
         CommandResult::Ok(())
     })?;
+    if call.args.len() > 5 {
+        let namespace = decoded(5, call)?;
+        let watches: Vec<MovedWatch> = decoded(6, call)?;
+        call.access.write(slot, |shard, _| {
+            watches.into_iter().for_each(|watch| shard.import_watch(namespace, slot, watch, now));
+        });
+    }
     call.reply().ok();
     Ok(())
 }

@@ -13,6 +13,7 @@ use ringhold_types::time::UnixTime;
 use crate::shard::ShardState;
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{Base, CollectionEffect, Writer};
+use crate::shard::watch::MovedWatch;
 
 /// A larger entry does not move. Its clients would wait too long, and a string must fit a request.
 pub const ENTRY_LEN_MAX: usize = 60 << 20;
@@ -23,6 +24,8 @@ const QUICK_WORK_MAX: usize = 20 << 20;
 const ELEMENT_WORK: usize = 400;
 /// Bytes at which a page is complete, and a collection is split.
 const PAGE_LEN: usize = 32 << 10;
+/// Bytes that a watch counts as, with a long key.
+const WATCH_LEN: usize = 512;
 /// The version of an incomplete collection. A resync must not take it for the whole one.
 const INCOMPLETE: Version = Version(1);
 
@@ -31,6 +34,15 @@ const INCOMPLETE: Version = Version(1);
 pub struct Page {
     pub slot: Slot,
     pub changes: Writer,
+    pub watches: Vec<MovedWatch>,
+}
+
+impl Page {
+    /// Returns about the bytes of the page.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        self.changes.len() + self.watches.len() * WATCH_LEN
+    }
 }
 
 /// The pages that have yet to be sent. Those of one slot are in order.
@@ -64,18 +76,18 @@ impl Pages {
 
     pub fn pop(&mut self) -> Option<Page> {
         let page = self.complete.pop_front().or_else(|| Some(self.open.pop_first()?.1))?;
-        self.len -= page.changes.len();
+        self.len -= page.encoded_len();
         Some(page)
     }
 
-    fn add(&mut self, slot: Slot, write: impl FnOnce(&mut Writer)) {
-        let new = || Page { slot, changes: Writer::new(UnixTime(0)) };
+    fn add(&mut self, slot: Slot, write: impl FnOnce(&mut Page)) {
+        let new = || Page { slot, changes: Writer::new(UnixTime(0)), watches: Vec::new() };
         let page =
-            self.open.entry(slot).and_modify(|it| self.len -= it.changes.len()).or_insert_with(new);
-        write(&mut page.changes);
+            self.open.entry(slot).and_modify(|it| self.len -= it.encoded_len()).or_insert_with(new);
+        write(page);
 
-        self.len += page.changes.len();
-        if page.changes.len() >= PAGE_LEN {
+        self.len += page.encoded_len();
+        if page.encoded_len() >= PAGE_LEN {
             self.complete.extend(self.open.remove(&slot));
         }
     }
@@ -98,7 +110,7 @@ impl Pages {
                 base,
                 delta: chunk.delta(),
             };
-            self.add(slot, |it| it.collection(&change));
+            self.add(slot, |page| page.changes.collection(&change));
         };
         let mut chunk = DeltaWriter::new(trees.kind());
         let mut is_continued = false;
@@ -148,7 +160,7 @@ impl Pages {
                     result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(entry.key())) });
                 }
                 Some(trees) => self.add_collection(target, namespace, &entry, trees),
-                None => self.add(target, |it| it.entry(namespace, &entry, types)),
+                None => self.add(target, |page| page.changes.entry(namespace, &entry, types)),
             }
         });
         result.map(|()| next)
@@ -162,8 +174,24 @@ impl Pages {
                 && shard.is_primary(slot)
                 && is_inbound != (slot == round.home())
             {
-                self.add(target_of(round, slot, key.bytes), |it| it.client_record(id, record));
+                self.add(target_of(round, slot, key.bytes), |page| {
+                    page.changes.client_record(id, record);
+                });
             }
+        }
+    }
+
+    /// Adds the watches on the moving keys that this member serves in `shard`.
+    pub fn add_watches(&mut self, shard: &ShardState, round: &Round) {
+        let issuer_of = |slot, key: &[u8]| {
+            let is_leaving = round.step.is_inbound() != (slot == round.home())
+                && round.moves(round.namespace, key)
+                && shard.is_primary(slot);
+            shard.issuer(round.namespace, slot).filter(|_| is_leaving)
+        };
+        for (slot, watch) in shard.log.watches.departures(round.namespace, issuer_of) {
+            let target = target_of(round, slot, &watch.key);
+            self.add(target, |page| page.watches.push(watch));
         }
     }
 }
