@@ -30,3 +30,18 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 6m
         exp_samples: [{labels: '{alertname="RingholdOutOfMemory",job="bad"}', value: 1}]
+  # An alert names its node, and keeps the namespace of its target.
+  - interval: 1m
+    input_series:
+      - series: 'ringhold_health_problem{job="j",namespace="n",instance="a",code="disk-failing"}'
+        values: '1+0x10'
+      - series: 'ringhold_health_subject{job="j",namespace="n",instance="a",code="dead-nodes",subject="c"}'
+        values: '1+0x10'
+      - series: 'ringhold_health_subject{job="j",namespace="n",instance="b",code="dead-nodes",subject="c"}'
+        values: '1+0x10'
+    promql_expr_test:
+      - expr: count by (alertname, namespace, instance, subject) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RingholdDiskFailing",namespace="n",instance="a"}', value: 1}
+          - {labels: '{alertname="RingholdNodeDead",namespace="n",subject="c"}', value: 1}

@@ -289,13 +289,18 @@ def check_labels(exe: Path, work: Path) -> None:
         for event, end in ("kill", Node.kill), ("stop", Node.stop):
             with contextlib.ExitStack() as inner:
                 nodes = start_cluster(inner, exe, work)
-                for node in nodes:
-                    api.start_sidecar(inner, exe, f"{event}-{node.name}", node.port("http"))
+                api.labels.clear()
+                sidecars = {
+                    it.name: api.start_sidecar(inner, exe, it.name, it.port("http")) for it in nodes
+                }
                 first = primary_of(nodes)
-                api.await_labels({f"{event}-{it.name}": json.dumps(it is first) for it in nodes})
+                api.await_labels({it.name: json.dumps(it is first) for it in nodes})
+                if event == "kill":
+                    # The whole machine fails, so another pod must remove the label.
+                    sidecars[first.name].kill()
                 end(first)
                 second = primary_of([it for it in nodes if it is not first])
-                api.await_labels({f"{event}-{it.name}": json.dumps(it is second) for it in nodes})
+                api.await_labels({it.name: json.dumps(it is second) for it in nodes})
             print(f"ok   the label follows a {event} of the primary", flush=True)
 
         api.await_labels({"lone": "true"})

@@ -21,10 +21,12 @@ INTERPRETERS = {
     ".py": [sys.executable],
     ".rb": ["ruby", "-W0"],
 }
+# A scenario gets the listener of the first of these variables that it names.
+PORT_VARIABLES = {"MEMCACHED_PORT": "memcached", "HTTP_PORT": "http", "PORT": "resp"}
 # This only ends a scenario that hangs. The longest one takes minutes on a busy host.
 SCENARIO_SECONDS_MAX = 900
 # The quick run kills a node only under these scenarios.
-ALWAYS_KILLED = {"redis-py-retry"}
+ALWAYS_KILLED = {"redis-py-retry", "upstash-rest"}
 # These scenarios store no keys, or take too long, for `run_with_kill`.
 NEVER_KILLED = {"channels-redis-pubsub", "laravel-queue-backlog", "redis-py-pubsub"}
 # These libraries demand an eviction policy, which Redis has with each of these flags.
@@ -41,8 +43,8 @@ def run(name: str, node: AppNode, before_request: Callable[[], None] = lambda: N
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
     node.send('CONFIG SET notify-keyspace-events ""')
     file = SCENARIOS[name]
-    is_memcached = "MEMCACHED_PORT" in file.read_text()
-    variable, listener = ("MEMCACHED_PORT", "memcached") if is_memcached else ("PORT", "resp")
+    source = file.read_text()
+    variable, listener = next(pair for pair in PORT_VARIABLES.items() if pair[0] in source)
     with contextlib.closing(Relay(node, listener, before_request)) as relay:
         result = subprocess.run(
             ["timeout", str(SCENARIO_SECONDS_MAX), *INTERPRETERS[file.suffix], str(file)],

@@ -25,7 +25,6 @@ client-side caching. A command that is not listed here returns `ERR unknown comm
 | Watched keys | 16,384 per connection | `WATCH` fails. |
 | Transaction | 64 MiB | The transaction fails. |
 | Reply assembled in memory | Half of `--memory`, from 64 to 512 MiB | The reply is an error. |
-| Expiry time | November 2059 | A later time is clamped to the limit. |
 
 A transaction or script that reaches a limit is
 [rolled back](guide/limits.md#requests-that-reach-a-limit).

@@ -11,6 +11,7 @@ pub(crate) mod namespace_settings;
 pub(crate) mod namespaces;
 pub(crate) mod pages;
 pub(crate) mod problem;
+pub(crate) mod scripts;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;
@@ -93,9 +94,14 @@ impl Admin {
         &self,
         name: Option<&str>,
     ) -> Result<(NamespaceId, String), Problem> {
-        let name = decode_name(name.unwrap_or("default"));
+        let name = self.namespace_name(name.unwrap_or("default"));
         let id = self.shared.node.namespaces.id_of(&name).ok_or_else(Problem::no_such_namespace)?;
-        Ok((id, name.into_owned()))
+        Ok((id, name))
+    }
+
+    /// Returns the namespace name that a percent-encoded path segment stands for.
+    pub(crate) fn namespace_name(&self, segment: &str) -> String {
+        self.shared.node.namespaces.unaliased(&decode_name(segment)).to_owned()
     }
 
     /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Fails after

@@ -48,6 +48,7 @@ use tokio::sync::mpsc;
 
 use crate::admin::caching::train_dictionaries;
 use crate::admin::namespaces::follow_namespaces;
+use crate::admin::scripts::fetch_loaded_scripts;
 use crate::local_dispatch::until;
 use crate::monitoring::Recorder;
 use ringhold_server::peer::mailbox::Mailbox;
@@ -82,6 +83,7 @@ pub(crate) async fn serve(
     drop(tokio::spawn(Arc::clone(&state.local).report_settled()));
     drop(tokio::spawn(follow_namespaces(Arc::clone(&state.admin))));
     drop(tokio::spawn(train_dictionaries(Arc::clone(&state.admin))));
+    drop(tokio::spawn(fetch_loaded_scripts(Arc::clone(&state.admin))));
     drop(tokio::spawn(api::health::follow_startup(Arc::clone(&state))));
     drop(tokio::spawn(Recorder::start(Arc::clone(&state.shared))));
     let builder = Arc::new(connection_builder());

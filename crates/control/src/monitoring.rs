@@ -120,6 +120,11 @@ impl Reporter for Recorder {
             b"figures" => serde_json::to_vec(&self.figures(&shared)),
             b"history" => serde_json::to_vec(&self.history.lock().since(number)),
             b"memory-obstacle" => serde_json::to_vec(&memory_obstacle(&shared.node, number)),
+            b"scripts" => {
+                let digests = shared.node.scripts.cache.loaded();
+                let texts = digests.iter().map(|digest| String::from_utf8_lossy(&digest.0));
+                serde_json::to_vec(&Vec::from_iter(texts))
+            }
             b"settings" => serde_json::to_vec(&drift::settings_of(&shared)),
             b"summary" => serde_json::to_vec(&usage::Summary::of(&shared)),
             b"stop-obstacle" => serde_json::to_vec(&match shared.config.snapshot_dir.clone() {

@@ -24,7 +24,7 @@ pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};
 pub(crate) use permissions::DUMPDB_EQUIVALENTS;
 pub use permissions::{Denial, KeyAccess, Target};
-pub use rules::User;
+pub use rules::{ChannelDefault, User};
 pub(crate) use users::LoginError;
 pub use users::{LocalUsers, Users};
 

@@ -38,6 +38,8 @@ pub(crate) use deferral::MustWait;
 pub(crate) use keys::internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
 pub(crate) use request_limits::Limits;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringhold_request::args::{Args, LargeArg};
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::output::Output;
@@ -61,13 +63,15 @@ use self::diversion::Diversion;
 use self::keys::{dump, expire, keyspace, object, restore, swap};
 use self::scripts::libraries;
 use self::server::{
-    acl, cluster, command, config, hotkeys, import, info, latency, save, sentinel, sync, traces,
+    acl, cluster, command, config, hotkeys, import, info, latency, save, sentinel, shutdown, sync,
+    traces,
 };
 use self::strings::{
     bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
 };
 use crate::call_id::CallId;
 use crate::connection::{ConnectionState, Disposition, ReplyMode, WaitCommand};
+use crate::databases::check_databases;
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 
@@ -223,7 +227,7 @@ fn validate_and_run(
         call.check_reply_budget(start)?;
     }
     Ok(match id {
-        CommandId::Quit => Disposition::Close,
+        CommandId::Quit | CommandId::Shutdown => Disposition::Close,
         CommandId::Sync | CommandId::DumpDb => Disposition::HandOver,
         _ => Disposition::Open,
     })
@@ -272,6 +276,7 @@ fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failur
         check_slots(command, call)?;
     }
     layout::admit(id, call)?;
+    check_databases(id, call.args, call.node.tunables.database_count.load(Relaxed))?;
     Ok(id)
 }
 
@@ -447,6 +452,3 @@ impl<'a, 'c> Call<'a, 'c> {
         self.args.integer(idx)
     }
 }
-
-/// Maximum TTL, in milliseconds. The store keeps deadlines in 40 bits.
-pub const TTL_MAX_MILLIS: u64 = 10 * 366 * 24 * 60 * 60 * 1000;

@@ -163,6 +163,15 @@ impl NamespaceTable {
     }
 }
 
+/// The other name of the namespace `default`.
+const DATABASE_0: &str = "db0";
+
+/// Returns the database with this name, for a setting that takes no other namespace.
+#[must_use]
+pub fn database_named(name: &str) -> Option<NamespaceId> {
+    if name == DATABASE_0 { Some(NamespaceId::DEFAULT) } else { database(name) }
+}
+
 pub(crate) fn database_name(number: u16) -> String {
     if number == 0 { "default".to_owned() } else { format!("db{number}") }
 }
@@ -231,7 +240,13 @@ impl Namespaces {
     /// Returns the id of the namespace called `name`.
     #[must_use]
     pub fn id_of(&self, name: &str) -> Option<NamespaceId> {
-        database(name).or_else(|| self.get(name).map(|namespace| namespace.id))
+        database(name).or_else(|| self.get(self.unaliased(name)).map(|namespace| namespace.id))
+    }
+
+    /// Returns `default` for `db0`, unless an earlier release has created a namespace of that name.
+    #[must_use]
+    pub fn unaliased<'n>(&self, name: &'n str) -> &'n str {
+        if name == DATABASE_0 && self.get(name).is_none() { "default" } else { name }
     }
 
     /// Returns the namespace called `name`.

@@ -4,7 +4,7 @@
 mod backup_due;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use ringhold_cluster::map::config::{ConfigValues, Flags};
@@ -20,7 +20,9 @@ use ringhold_shard::records::Settlements;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::clock::NodeClock;
+use ringhold_types::id::Member;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
@@ -220,6 +222,10 @@ pub struct Tunables {
     pub keepalive_secs: AtomicU64,
     /// The index of the value of `loglevel` among those that it accepts.
     pub(crate) log_level: AtomicU64,
+    /// The number of databases that Redis clients may name.
+    pub database_count: AtomicU16,
+    /// Stops the process for `SHUTDOWN`. An embedded node has none.
+    pub on_shutdown: OnceLock<ShutdownHook>,
     /// Makes the process's log follow `loglevel`.
     pub on_log_level: OnceLock<fn(&str)>,
     pub(crate) output: Mutex<OutputWatch>,
@@ -240,6 +246,8 @@ impl Tunables {
             eviction_hints: [AtomicU64::new(5), AtomicU64::new(10)],
             keepalive_secs: AtomicU64::new(300),
             log_level: AtomicU64::new(0),
+            database_count: AtomicU16::new(DATABASES),
+            on_shutdown: OnceLock::new(),
             on_log_level: OnceLock::new(),
             output: Mutex::default(),
             unstored: Mutex::default(),
@@ -278,6 +286,8 @@ pub struct Process {
     pub is_leaving: AtomicBool,
     /// Whether the node has been in a minority for a while.
     pub is_cut_off: AtomicBool,
+    /// The peers that the failure detector suspects.
+    pub suspects: Mutex<Vec<Member>>,
     /// Whether the `--resp-replica` port is the primary for Sentinel clients.
     pub is_promoted: AtomicBool,
     /// Whether shutdown has begun.
@@ -298,6 +308,36 @@ pub struct Process {
     pub counts_writes_until: AtomicU64,
     /// Number of write requests from clients of this node other than imports.
     pub client_writes: AtomicU64,
+}
+
+impl Process {
+    /// Publishes the peers that the failure detector suspects.
+    pub fn set_suspects(&self, suspects: &[Member]) {
+        suspects.clone_into(&mut self.suspects.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Returns whether `member` has stopped responding, or its process is gone.
+    pub fn is_suspect(&self, member: Member) -> bool {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).contains(&member)
+    }
+}
+
+/// The way in which `SHUTDOWN` stops the process of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct ShutdownHook {
+    /// Starts the stop, and returns at once.
+    pub request: fn(Shutdown),
+    /// Whether the node saves its entries when it stops.
+    pub saves: bool,
+}
+
+/// What a stop does if the node has the only copy of its entries, and cannot save them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shutdown {
+    /// The node keeps serving.
+    IfSaved,
+    /// The entries are lost.
+    Forced,
 }
 
 /// A set of disabled commands.

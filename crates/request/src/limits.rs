@@ -22,6 +22,5 @@ pub const DEFAULT_USER: &str = "default";
 /// The Redis version that the node reports and whose behavior clients can rely on.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// The latest possible deadline, in Unix milliseconds (November 2059). The store keeps deadlines in
-/// 40 bits, counted from 2025. Later deadlines are clamped to this one.
-pub const DEADLINE_MAX_MILLIS: u64 = 1_735_689_600_000 + (1 << 40) - 2;
+/// The latest possible deadline, in Unix milliseconds. Redis has the same.
+pub const DEADLINE_MAX_MILLIS: u64 = i64::MAX.cast_unsigned();

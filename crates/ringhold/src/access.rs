@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use audit_log::AuditLog;
+use ringhold_node::auth::ChannelDefault;
 use ringhold_node::auth::Event;
 use ringhold_node::auth::file::AclFile;
 use ringhold_node::auth::{AccessHost, LocalUsers, Passwords};
@@ -50,7 +51,11 @@ pub(crate) fn read_local_users(config: &Settings) -> Result<LocalUsers, StartErr
             .transpose()?
             .or_else(|| config.password.clone()),
         is_password_given: config.password.is_some() && config.password_file.is_none(),
-        file: config.acl_file.as_deref().map(read_acl_file).transpose()?,
+        file: match &config.acl_file {
+            Some(path) => Some(read_acl_file(path, config.redis.channel_default)?),
+            None => config.redis.users.clone(),
+        },
+        channel_default: config.redis.channel_default,
         is_login_optional: config.allow_without.contains(&Safeguard::Password),
     })
 }
@@ -78,9 +83,9 @@ fn read_passwords(path: &Path) -> Result<Passwords, StartError> {
         .map_err(|source| StartError::Passwords { path: path.to_owned(), source })
 }
 
-fn read_acl_file(path: &Path) -> Result<AclFile, StartError> {
+fn read_acl_file(path: &Path, channels: ChannelDefault) -> Result<AclFile, StartError> {
     let text = read_text(path).map_err(|error| format!("cannot read it: {error}"));
-    text.and_then(|text| AclFile::parse(&text))
+    text.and_then(|text| AclFile::parse(&text, channels))
         .map_err(|reason| invalid("acl-file", format!("{}: {reason}", path.display())))
 }
 
@@ -103,8 +108,9 @@ impl AccessHost for Host {
 
     fn reload(&self) -> Result<(), String> {
         let path = self.acl_file.as_ref().ok_or("this node was started without --acl-file")?;
-        let file = read_acl_file(path).map_err(|error| error.to_string())?;
-        let node = &self.shared.upgrade().ok_or("the node is stopping")?.node;
+        let Shared { node, config, .. } = &*self.shared.upgrade().ok_or("the node is stopping")?;
+        let file = read_acl_file(path, config.redis.channel_default);
+        let file = file.map_err(|error| error.to_string())?;
         node.users.change_local(&node.namespaces, |local| local.file = Some(file));
         Ok(())
     }

@@ -59,6 +59,11 @@ impl Cache {
         self.get(Digest::parse(text)?)
     }
 
+    /// Returns the digests of the loaded scripts, oldest first.
+    pub fn loaded(&self) -> Vec<Digest> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).loaded.order.clone().into()
+    }
+
     /// Adds a script from `SCRIPT LOAD` or from another node.
     pub fn add_loaded(&self, script: &Arc<Script>) {
         let mut classes = self.0.write().unwrap_or_else(PoisonError::into_inner);

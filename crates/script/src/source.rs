@@ -157,7 +157,8 @@ fn parse_shebang(line: &str) -> Result<Shebang, String> {
                 "no-writes" => shebang.is_no_writes = true,
                 "no-cluster" => shebang.is_no_cluster = true,
                 "allow-oom" => shebang.allows_oom = true,
-                "allow-stale" | "allow-cross-slot-keys" => {}
+                // The last is a hint for Upstash, which the scripts of its libraries have.
+                "allow-stale" | "allow-cross-slot-keys" | "allow-key-locking" => {}
                 _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use ringhold_cluster::failover::detector::Echo;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::view::View;
@@ -207,8 +208,8 @@ pub struct VoterStatus {
     pub disk: Option<DiskProblem>,
     /// The names of the peers to which this node's link is late or stalled.
     pub lagging: Vec<String>,
-    /// The round trip of the last heartbeat to each peer.
-    pub round_trips: Vec<(Member, Duration)>,
+    /// The last answered heartbeat to each peer.
+    pub echoes: Vec<(Member, Echo)>,
     /// The time that failure detection adds, if nodes have stalled repeatedly, and otherwise zero.
     pub backoff: Duration,
     /// See [`Controller::other_cluster`].
@@ -236,7 +237,7 @@ impl VoterStatus {
             stuck: controller.stuck_voters().iter().filter_map(name).collect(),
             disk,
             lagging: controller.lagging_peers().iter().filter_map(name).collect(),
-            round_trips: controller.round_trips().collect(),
+            echoes: controller.echoes().collect(),
             backoff: if is_stalling { controller.failover_backoff(now) } else { Duration::ZERO },
             full: controller.full_members().iter().filter_map(name).collect(),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flags u16 · klen u8 · vlen u8 (u32 if WIDE) · version u56
-//! [klen u16 if LONGKEY] [hard u40 if TTL] [soft u40 if SOFT]
+//! [klen u16 if LONGKEY] [hard u40 if TTL] [soft u40 if SOFT] (both u64 if FAR)
 //! [client flags u32 if META] [type u16 if TYPE]
 //! key · value · [length u8 · text if type is 0xFFFF] · zeros to a multiple of 4
 //! ```
@@ -11,8 +11,8 @@
 //! handle to the key and value. Its `vlen` is still the real value length. Inline content type text
 //! follows the value, so code that reads a key or value can ignore it. Deadlines are milliseconds
 //! since 2025-01-01 UTC. All ones means *never*, and is written when a deadline is removed in
-//! place. Without WIDE, the two highest flags are bits 8 and 9 of `vlen`. The other flags are the
-//! kind (3 bits), CACHED and the eviction credit (3 bits).
+//! place. Without WIDE, the two highest flags are bits 8 and 9 of `vlen`. With it, one of them is
+//! FAR. The other flags are the kind (3 bits), CACHED and the eviction credit (3 bits).
 
 #[cfg(any(test, fuzzing))]
 pub mod check;
@@ -53,6 +53,8 @@ const _: () = assert!(KIND_BYTES == 0, "a string has no kind bit set");
 const CREDIT_SHIFT: u16 = 11;
 const CREDIT_MASK: u16 = 7 << CREDIT_SHIFT;
 const VALUE_LEN_SHIFT: u16 = 14;
+/// Deadlines take eight bytes, because one is after 2059. The upper flag is free only with `WIDE`.
+const FAR: u16 = 1 << VALUE_LEN_SHIFT | WIDE;
 
 /// Maximum value length, in bytes, of an item without `WIDE`.
 const NARROW_VALUE_MAX: usize = 1023;
@@ -60,13 +62,13 @@ const NARROW_VALUE_MAX: usize = 1023;
 const SHORT_KEY_MAX: usize = 254;
 /// The origin of stored deadlines: 2025-01-01 UTC in Unix milliseconds.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// The encoded deadline of an entry that never expires.
+/// The encoded deadline of an entry that never expires, without `FAR`.
 const NEVER: u64 = (1 << 40) - 1;
 /// Alignment of items within a segment, in bytes.
 pub(crate) const ALIGN: usize = 4;
 
-/// Header lengths in bytes, indexed by the layout flags.
-static HEADER_LENS: [u8; 128] = header_lens();
+/// Header lengths in bytes, indexed by [`layout_of`].
+static HEADER_LENS: [u8; 256] = header_lens();
 
 /// Header length in bytes of an item without optional fields, which is the common case.
 const HEADER_LEN_PLAIN: usize = 11;
@@ -76,10 +78,23 @@ const _: () = assert!(
 );
 const _: () = assert!(header_lens()[TTL as usize] == 16, "a hard deadline adds five bytes");
 
-const fn header_lens() -> [u8; 128] {
-    let mut lens = [0; 128];
-    let mut flags: u16 = 0;
-    while flags < 128 {
+/// Returns the flags that determine the header's length, in one byte.
+#[inline(always)]
+const fn layout_of(flags: u16) -> usize {
+    (flags & SHAPE | flags >> (VALUE_LEN_SHIFT - 7) & 1 << 7) as usize
+}
+
+/// Returns the length of each deadline field, in bytes.
+#[inline(always)]
+const fn deadline_len(flags: u16) -> u8 {
+    if flags & FAR == FAR { 8 } else { 5 }
+}
+
+const fn header_lens() -> [u8; 256] {
+    let mut lens = [0; 256];
+    let mut layout: u16 = 0;
+    while layout < 256 {
+        let flags = layout & SHAPE | layout >> 7 << VALUE_LEN_SHIFT;
         let mut len = 11;
         if flags & WIDE != 0 {
             len += 3;
@@ -88,10 +103,10 @@ const fn header_lens() -> [u8; 128] {
             len += 2;
         }
         if flags & TTL != 0 {
-            len += 5;
+            len += deadline_len(flags);
         }
         if flags & SOFT != 0 {
-            len += 5;
+            len += deadline_len(flags);
         }
         if flags & META != 0 {
             len += 4;
@@ -99,8 +114,8 @@ const fn header_lens() -> [u8; 128] {
         if flags & TYPE != 0 {
             len += 2;
         }
-        lens[flags as usize] = len;
-        flags += 1;
+        lens[layout_of(flags)] = len;
+        layout += 1;
     }
     lens
 }
@@ -117,9 +132,23 @@ fn keys_equal(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// Encodes a deadline, clamping it to the representable range.
-fn encode_deadline(deadline: Option<UnixTime>) -> u64 {
-    deadline.map_or(NEVER, |time| time.0.saturating_sub(EPOCH_MS).min(NEVER - 1))
+/// Returns whether `deadlines` need `FAR`.
+#[inline(always)]
+fn is_far(deadlines: Deadlines) -> bool {
+    deadlines.hard.max(deadlines.soft) >= Some(UnixTime(EPOCH_MS + NEVER))
+}
+
+/// Writes a deadline at the start of `out`, and returns its length. One before the origin becomes
+/// the origin.
+#[inline(always)]
+fn encode_deadline(deadline: Option<UnixTime>, flags: u16, out: &mut [u8]) -> usize {
+    let bytes = deadline.map_or(u64::MAX, |time| time.0.saturating_sub(EPOCH_MS)).to_le_bytes();
+    if flags & FAR == FAR {
+        out[..8].copy_from_slice(&bytes);
+    } else {
+        out[..5].copy_from_slice(&bytes[..5]);
+    }
+    deadline_len(flags).into()
 }
 
 /// A view of an encoded item.
@@ -144,7 +173,7 @@ impl<'a> Item<'a> {
 
     #[inline]
     fn header_len(self) -> usize {
-        usize::from(HEADER_LENS[usize::from(self.flags & SHAPE)])
+        usize::from(HEADER_LENS[layout_of(self.flags)])
     }
 
     #[inline]
@@ -245,15 +274,20 @@ impl<'a> Item<'a> {
     }
 
     fn soft_offset(self) -> usize {
-        self.hard_offset() + if self.flags & TTL == 0 { 0 } else { 5 }
+        self.hard_offset() + if self.flags & TTL == 0 { 0 } else { deadline_len(self.flags).into() }
     }
 
     fn client_flags_offset(self) -> usize {
-        self.soft_offset() + if self.flags & SOFT == 0 { 0 } else { 5 }
+        self.soft_offset()
+            + if self.flags & SOFT == 0 { 0 } else { deadline_len(self.flags).into() }
     }
 
     fn deadline_at(self, at: usize) -> Option<UnixTime> {
         let mut le = [0; 8];
+        if self.flags & FAR == FAR {
+            le.copy_from_slice(&self.bytes[at..at + 8]);
+            return EPOCH_MS.checked_add(u64::from_le_bytes(le)).map(UnixTime);
+        }
         le[..5].copy_from_slice(&self.bytes[at..at + 5]);
         let ms = u64::from_le_bytes(le);
         (ms != NEVER).then(|| UnixTime(EPOCH_MS + ms))
@@ -333,23 +367,24 @@ pub(crate) fn set_credit(bytes: &mut [u8], credit: u8) {
 }
 
 /// Updates the deadlines of the item at the start of `bytes` in place. Returns false and changes
-/// nothing if the header lacks a field for one of the given deadlines.
+/// nothing if the header lacks a field that can hold one of the given deadlines.
 pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
     let item = Item::new(bytes);
     let (has_ttl, has_soft) = (item.flags & TTL != 0, item.flags & SOFT != 0);
-    if (deadlines.hard.is_some() && !has_ttl) || (deadlines.soft.is_some() && !has_soft) {
+    if deadlines.hard.is_some() && !has_ttl
+        || deadlines.soft.is_some() && !has_soft
+        || is_far(deadlines) && item.flags & FAR != FAR
+    {
         return false;
     }
     let (hard_offset, soft_offset) = (item.hard_offset(), item.soft_offset());
     let flags = item.flags & !CACHED | cached_flag(deadlines.lifetime());
     bytes[..2].copy_from_slice(&flags.to_le_bytes());
     if has_ttl {
-        bytes[hard_offset..hard_offset + 5]
-            .copy_from_slice(&encode_deadline(deadlines.hard).to_le_bytes()[..5]);
+        encode_deadline(deadlines.hard, flags, &mut bytes[hard_offset..]);
     }
     if has_soft {
-        bytes[soft_offset..soft_offset + 5]
-            .copy_from_slice(&encode_deadline(deadlines.soft).to_le_bytes()[..5]);
+        encode_deadline(deadlines.soft, flags, &mut bytes[soft_offset..]);
     }
     true
 }
@@ -432,6 +467,7 @@ impl<'a> ItemDraft<'a> {
         set(value_len > NARROW_VALUE_MAX || large, WIDE)
             | set(self.deadlines.hard.is_some(), TTL)
             | set(self.deadlines.soft.is_some(), SOFT)
+            | set(is_far(self.deadlines), FAR)
             | set(self.client_flags != 0, META)
             | set(self.content_type != ContentType::NONE, TYPE)
             | set(large, LARGE)
@@ -444,7 +480,7 @@ impl<'a> ItemDraft<'a> {
     /// Returns the encoded size in bytes, including padding.
     #[inline(always)]
     pub(crate) fn len(&self) -> usize {
-        let header = usize::from(HEADER_LENS[usize::from(self.flags() & SHAPE)]);
+        let header = usize::from(HEADER_LENS[layout_of(self.flags())]);
         let payload = match self.payload {
             Payload::Inline { key, value } => key.len() + value.len(),
             Payload::Handle { .. } => 4,
@@ -457,7 +493,11 @@ impl<'a> ItemDraft<'a> {
     /// length.
     #[inline]
     pub(crate) fn fits_over(&self, item: Item<'_>) -> bool {
-        self.flags() & SHAPE == item.flags & SHAPE && !item.is_large() && self.len() == item.len()
+        let flags = self.flags();
+        flags & SHAPE == item.flags & SHAPE
+            && deadline_len(flags) == deadline_len(item.flags)
+            && !item.is_large()
+            && self.len() == item.len()
     }
 
     /// Encodes the item at the start of `out`.
@@ -549,20 +589,22 @@ impl<'a> ItemDraft<'a> {
             out[3..7].copy_from_slice(&value_len.to_le_bytes());
             7
         };
+        out[at..at + 7].copy_from_slice(&version.0.to_le_bytes()[..7]);
+        at += 7;
+        if flags & LONGKEY != 0 {
+            out[at..at + 2].copy_from_slice(&key_len.to_le_bytes());
+            at += 2;
+        }
+        if flags & TTL != 0 {
+            at += encode_deadline(self.deadlines.hard, flags, &mut out[at..]);
+        }
+        if flags & SOFT != 0 {
+            at += encode_deadline(self.deadlines.soft, flags, &mut out[at..]);
+        }
         let mut put = |bytes: &[u8]| {
             out[at..at + bytes.len()].copy_from_slice(bytes);
             at += bytes.len();
         };
-        put(&version.0.to_le_bytes()[..7]);
-        if flags & LONGKEY != 0 {
-            put(&key_len.to_le_bytes());
-        }
-        if flags & TTL != 0 {
-            put(&encode_deadline(self.deadlines.hard).to_le_bytes()[..5]);
-        }
-        if flags & SOFT != 0 {
-            put(&encode_deadline(self.deadlines.soft).to_le_bytes()[..5]);
-        }
         if flags & META != 0 {
             put(&self.client_flags.to_le_bytes());
         }

@@ -1,4 +1,4 @@
-//! `ringhold memory`: a namespace's memory by prefix and by type, and its largest keys.
+//! `ringhold memory`: each namespace's memory by prefix and by type, and its largest keys.
 //!
 //! The nodes measure a few thousand keys for each request. This command adds up the pages, and
 //! keeps only the largest groups and keys.
@@ -9,7 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use ringhold_client::bodies::{ByteString, KeyMemory, MemoryPage, MemoryReport, Usage};
+use ringhold_client::bodies::{
+    ByteString, KeyMemory, MemoryPage, MemoryReport, Permissions, Usage,
+};
 use ringhold_types::size::ByteSize;
 use serde_json::json;
 
@@ -42,26 +44,80 @@ pub(crate) struct MemoryArgs {
 /// Runs `ringhold memory`.
 pub(crate) fn run(args: &MemoryArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
+    let selected = args.client.selected_namespace()?;
+    let mut others = Vec::new();
+    if args.client.given_namespace()?.is_none() {
+        for name in other_namespaces(&client, &selected)? {
+            others.push((measure(&client, &name, args)?, name));
+        }
+        others.retain(|(measured, _)| measured.bytes() > 0);
+    }
+    let own = measure(&client, &selected, args)?;
+    if args.client.json {
+        let mut json = json!(own.all);
+        if !others.is_empty() {
+            json["others"] = others.iter().map(|(other, name)| (name, json!(other.all))).collect();
+        }
+        return print_stdout(format!("{json}\n"));
+    }
+    if others.is_empty() {
+        return print_stdout(own.text(args));
+    }
+    if own.bytes() > 0 {
+        others.push((own, selected));
+    }
+    others.sort_by_key(|(measured, _)| Reverse(measured.bytes()));
+    let texts =
+        others.iter().map(|(other, name)| format!("{}: {}", escaped(name), other.text(args)));
+    print_stdout(Vec::from_iter(texts).join("\n"))
+}
+
+/// Returns the namespaces that the user may measure, apart from `selected`.
+fn other_namespaces(client: &Client, selected: &str) -> anyhow::Result<Vec<String>> {
+    let Permissions { namespaces, .. } = client.get_json("/v1/permissions")?;
+    let mut others = Vec::new();
+    for name in namespaces.into_iter().filter(|name| name != selected) {
+        let path = format!("/v1/permissions?ns={}", encoded(&name));
+        if client.get_json::<Permissions>(&path)?.may_measure_memory {
+            others.push(name);
+        }
+    }
+    Ok(others)
+}
+
+/// The sum of a namespace's pages.
+struct Measured {
+    all: MemoryPage,
+    /// Whether the nodes have left out prefixes.
+    is_estimate: bool,
+}
+
+impl Measured {
+    fn bytes(&self) -> u64 {
+        self.all.report.total.bytes
+    }
+
+    fn text(&self, args: &MemoryArgs) -> String {
+        tables(&self.all, args.prefix()) + if self.is_estimate { TOO_MANY_PREFIXES } else { "" }
+    }
+}
+
+fn measure(client: &Client, namespace: &str, args: &MemoryArgs) -> anyhow::Result<Measured> {
     let path = format!(
         "/v1/ns/{}/memory?prefix={}&delimiter={}",
-        encoded(&args.client.selected_namespace()?),
+        encoded(namespace),
         encoded(args.prefix()),
         encoded(&args.delimiter),
     );
     // Only later pages are retried, so that a wrong endpoint fails at once.
     let first = client.get(&path)?.json()?;
-    let mut all = add_pages(&client, &path, first, args.sample)?;
+    let mut all = add_pages(client, &path, first, args.sample)?;
     let MemoryReport { prefixes, prefixes_truncated, largest, .. } = &mut all.report;
     let is_estimate = *prefixes_truncated;
     *prefixes_truncated |= prefixes.len() > usize::from(args.limit);
     prefixes.truncate(args.limit.into());
     largest.truncate(args.limit.into());
-    let text = match (args.client.json, is_estimate) {
-        (true, _) => format!("{}\n", json!(all)),
-        (false, false) => tables(&all, args.prefix()),
-        (false, true) => tables(&all, args.prefix()) + TOO_MANY_PREFIXES,
-    };
-    print_stdout(text)
+    Ok(Measured { all, is_estimate })
 }
 
 const TOO_MANY_PREFIXES: &str = "\nthere are too many prefixes to track, so their figures are lower \

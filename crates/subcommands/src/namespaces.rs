@@ -141,7 +141,7 @@ fn flush(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Ex
 fn delete(DeleteArgs { name, confirm, client }: &DeleteArgs) -> anyhow::Result<Exit> {
     let path = &format!("/v1/ns/{}", encoded(name));
     let describe = &|it: &Namespace| {
-        let is_database = name == "default" || (1..DATABASES).any(|it| *name == format!("db{it}"));
+        let is_database = it.id < DATABASES;
         ensure!(!is_database, "a database cannot be deleted: empty it with `ringhold ns flush`");
         Ok(format!("would delete the namespace {name} and {} in it\n", keys(it)))
     };

@@ -2,6 +2,7 @@
 
 mod banner;
 mod directory;
+mod events;
 mod flags;
 mod headings;
 mod memory;
@@ -17,10 +18,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use ringhold::settings::Settings;
-use ringhold::{MembershipEnd, Node, Notice};
+use ringhold::{MembershipEnd, Node};
 use ringhold_control::backups::OnFailure;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use ringhold_node::state::Shutdown;
 use tracing::{error, info, warn};
 
 use crate::log::Log;
@@ -28,12 +28,10 @@ use crate::redis_server::directory::claim;
 use crate::redis_server::{dump, leftovers};
 use crate::{Exit, startup};
 use banner::{announce, log_start};
+use events::{Event, Events};
 pub(crate) use flags::{ServeArgs, check, settings};
 use stand_in::{PidFile, StandInArgs};
 use stop::leave;
-
-/// The signals that a node handles. `SIGHUP` reloads, and the others stop the node.
-const SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
 
 /// Runs a node until it receives a stop signal.
 ///
@@ -89,7 +87,7 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
     let data = directory::describe(&settings);
     let plan = stand_in.plan_load(&settings)?;
     leftovers(&settings, &plan).iter().for_each(|warning| warn!("{warning}"));
-    let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
+    let events = Events::install(&mut settings)?;
     open_files::fit_connections(&mut settings);
     stand_in.announce_memory(&settings);
     let (node, _pid_file) = start(&mut settings, plan, &stand_in)?;
@@ -105,7 +103,8 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         node.membership(),
         stand_in.as_redis.map(|_| "Ready to accept connections tcp"),
     )?;
-    let ended = watch_membership(&node, &settings, &mut signals, &mut on_failure)?;
+    events::watch(node.membership())?;
+    let ended = await_stop(&node, &settings, &events, &mut on_failure);
     // A node that another cluster has displaced has the only copy of its entries, and saves them.
     if let Some(why) =
         ended.as_ref().filter(|it| !matches!(***it, MembershipEnd::CalledBack { .. }))
@@ -121,10 +120,9 @@ fn serve(args: ServeArgs, log: &Log) -> anyhow::Result<Exit> {
         .name("drain".to_owned())
         .spawn(move || leave(node, &settings, on_failure))?;
     while !deadline.is_finished() {
-        if signals.pending().any(|signal| signal != SIGHUP) {
+        if matches!(events.next_within(Duration::from_millis(20)), Some(Event::Stop)) {
             return Ok(Exit::NotDone);
         }
-        std::thread::park_timeout(Duration::from_millis(20));
     }
     let is_stopped = deadline.join().map_err(|_| anyhow!("the drain thread panicked"))?;
     match ended {
@@ -154,64 +152,56 @@ fn start(
 
 /// Waits until the node must stop, and handles `SIGHUP` meanwhile.
 ///
-/// Returns the reason if the node's membership ended. Returns `None` on a signal, or when the
-/// cluster has released the node.
+/// Returns the reason if the node's membership ended. Returns `None` on a signal or `SHUTDOWN`, or
+/// when the cluster has released the node.
 ///
 /// A node that could not save its only copy refuses one signal, and sets `on_failure` so that the
-/// next forces the stop.
-fn watch_membership(
+/// next forces the stop. `SHUTDOWN` forces it only with an option.
+fn await_stop(
     node: &Node,
     settings: &Settings,
-    signals: &mut Signals,
+    events: &Events,
     on_failure: &mut OnFailure,
-) -> anyhow::Result<Option<Arc<MembershipEnd>>> {
-    let (membership, waiting) = (node.membership(), signals.handle());
-    let watch_membership =
-        std::thread::Builder::new().name("membership".to_owned()).spawn(move || {
-            while let Some(notice) = membership.next() {
-                // Closing the handle ends the wait for signals below.
-                if let Notice::Ended(why) = notice {
-                    waiting.close();
-                    return Some(why);
-                }
-                if matches!(notice, Notice::Removed) {
-                    waiting.close();
-                    return None;
-                }
+) -> Option<Arc<MembershipEnd>> {
+    const REFUSAL: &str = "This node has the only copy of its entries, so it keeps serving";
+    loop {
+        match events.next() {
+            Event::Ended(why) => {
+                // A signal that coincides with the end is the first one, and forces nothing.
+                let is_signaled = events.take_pending_stop();
+                return why.filter(|_| !is_signaled);
             }
-            None
-        })?;
-    for signal in signals.forever() {
-        if signal != SIGHUP {
-            if *on_failure == OnFailure::Retry
-                && let Err(failure) = node.check_save()
-            {
+            Event::Reload => reload(node, settings),
+            Event::Stop if *on_failure == OnFailure::GiveUp => return None,
+            Event::Stop => {
+                let failure = node.check_save().err()?;
                 error!(
-                    "not stopping: {failure}. This node has the only copy of its entries, so it \
-                     keeps serving: the next signal stops it even if they cannot be saved"
+                    "not stopping: {failure}. {REFUSAL}: the next signal stops it even if they \
+                     cannot be saved"
                 );
                 *on_failure = OnFailure::GiveUp;
-                continue;
             }
-            return Ok(None);
-        }
-        reload(node, settings);
-        if let Err(failure) = node.reload_tls() {
-            error!("{failure}; keeping the previous TLS certificate");
+            Event::Shutdown(Shutdown::IfSaved) => {
+                let failure = node.check_save().err()?;
+                error!("not stopping: {failure}. {REFUSAL}: SHUTDOWN FORCE gives them up");
+            }
+            Event::Shutdown(Shutdown::Forced) => {
+                *on_failure = OnFailure::GiveUp;
+                return None;
+            }
         }
     }
-    // Register the new handlers before checking the old ones, so that no signal is missed.
-    let next = Signals::new(SIGNALS).context("cannot install signal handlers")?;
-    let is_signaled = std::mem::replace(signals, next).pending().any(|signal| signal != SIGHUP);
-    Ok(watch_membership.join().ok().flatten().filter(|_| !is_signaled))
 }
 
-/// Reloads the password file and logs the result.
+/// Reloads the password file and the certificate, and logs the result.
 fn reload(node: &Node, settings: &Settings) {
     match (settings.acl_file.as_ref().or(settings.password_file.as_ref()), node.reload_passwords())
     {
         (None, _) => info!("received SIGHUP: no passwords to reload without --password-file"),
         (Some(path), Ok(())) => info!("reloaded the passwords from {}", path.display()),
         (Some(_), Err(failure)) => error!("{failure}; keeping the previous passwords"),
+    }
+    if let Err(failure) = node.reload_tls() {
+        error!("{failure}; keeping the previous TLS certificate");
     }
 }

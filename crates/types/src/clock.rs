@@ -17,7 +17,7 @@ use crate::time::{Instant, Now};
 pub const JUMP_NANOS: u64 = 50_000_000;
 
 /// The times at which a deadline clock may start, in Unix microseconds: 2025 to 2050. The store
-/// holds deadlines from 2025 to 2059, and a machine without a battery may boot in 1970.
+/// holds no deadline before 2025, and a machine without a battery may boot in 1970.
 const START_MICROS: RangeInclusive<u64> = 1_735_689_600_000_000..=2_524_608_000_000_000;
 
 /// A node's deadline clock and its offset to wall time. One thread sets it, and any thread reads

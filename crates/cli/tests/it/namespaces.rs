@@ -183,3 +183,21 @@ fn restore_does_not_make_protected_entries_evictable() {
     output(&target, &format!("restore {}", folder.arg("file")));
     assert_eq!(modes(&target, "default"), "false strict");
 }
+
+#[test]
+fn db0_is_the_default_namespace_and_memory_covers_every_database() {
+    let node = Server::start("a", &["--single-layout", "db0"]);
+    node.await_ready();
+    node.check(&["set", "session:1", "v", "--namespace", "db0"], 0, "");
+    assert_eq!(node.command("GET session:1"), "v");
+    node.check(&["ns", "update", "db0", "--default-ttl", "1h"], 0, "");
+    let namespace = node.json("/v1/ns/db0");
+    assert!(namespace["name"] == "default" && namespace["layout"] == "single", "{namespace}");
+    assert_eq!(node.json("/v1/ns")["namespaces"].as_array().unwrap().len(), 16);
+    node.check(&["ns", "delete", "db0", "--yes"], 1, "cannot be deleted");
+
+    node.check(&["set", "backlog", &"x".repeat(1000), "--namespace", "db2"], 0, "");
+    let report = ringhold(&node, &["memory"]).1;
+    assert!(report.starts_with("db2: ") && report.contains("session:1"), "{report}");
+    assert!(!ringhold(&node, &["memory", "--namespace", "db0"]).1.contains("backlog"));
+}

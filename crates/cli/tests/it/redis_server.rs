@@ -232,6 +232,51 @@ fn variable_for_the_directory_does_not_leave_saved_entries_behind() {
 }
 
 #[test]
+fn shutdown_saves_and_closes_the_connection_without_a_reply() {
+    let (folder, address) = (Folder::default(), free_address());
+    let mut process = check_start_at(&folder, &address, &[], 1);
+    let mut client = Client::connect(&address);
+    assert_eq!(client.request("MODULE LIST"), serde_json::json!([]));
+    for refused in ["SHUTDOWN LATER", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN ABORT"] {
+        assert!(is_error(&client.request(refused), "ERR"), "{refused}");
+    }
+    client.request("MULTI");
+    assert!(is_error(&client.request("SHUTDOWN"), "ERR"));
+    client.request("DISCARD");
+    client.send("SHUTDOWN\r\n");
+    assert_eq!(client.rest(), "");
+    assert_eq!(process.await_exit().0, Some(0));
+    stop(check_start(&folder, &[], 2));
+}
+
+#[test]
+fn users_and_databases_of_the_file_take_effect() {
+    let (folder, address) = (Folder::default(), free_address());
+    let file = folder.write(
+        "redis.conf",
+        "databases 2\nacl-pubsub-default allchannels\nuser app on \">a b\" ~app:* +@all\n",
+    );
+    let process = check_start_at(&folder, &address, &["--config", file.to_str().unwrap()], 1);
+    let mut client = Client::connect(&address);
+    assert_eq!(client.request("SELECT 1"), "+OK");
+    for refused in ["SELECT 2", "MOVE n 2", "SWAPDB 0 2", "COPY n m DB 2"] {
+        assert!(is_error(&client.request(refused), "ERR DB index"), "{refused}");
+    }
+    assert_eq!(client.request("CONFIG GET databases")[1], "2");
+    assert_eq!(client.request("ACL SETUSER later on nopass +publish"), "+OK");
+    for login in ["AUTH app \"a b\"", "AUTH later x"] {
+        assert_eq!(client.request(login), "+OK");
+        assert_eq!(client.request("PUBLISH news m"), 0);
+        assert!(is_error(&client.request("GET n"), "NOPERM"));
+    }
+    stop(process);
+    // These users leave the default one open, so they do not protect a public address.
+    let flags = ["--config", file.to_str().unwrap(), "--memcached", "0.0.0.0:0"];
+    let (code, log) = spawn(&folder, &address, &flags).await_exit();
+    assert!(code != Some(0) && log.contains("password"), "{log}");
+}
+
+#[test]
 fn one_start_names_all_problems() {
     let flags = "--cluster-enabled yes --replicaof a 1 --port x --save 1 --databases 32";
     let flags = Vec::from_iter(flags.split(' '));

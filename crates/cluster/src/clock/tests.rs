@@ -83,7 +83,11 @@ impl Hosts {
                 {
                     let sync = &mut self.all[to.node.0 as usize].sync;
                     let round_trip = Duration::from_millis(2 * self.delay_ms);
-                    let echo = Some(Echo { arrived_at: sync.system.instant, round_trip });
+                    let echo = Some(Echo {
+                        delayed_count: 0,
+                        arrived_at: sync.system.instant,
+                        round_trip,
+                    });
                     assert!(sync.receive(from, &control, echo));
                 }
             }

@@ -79,11 +79,16 @@ crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" {
     4 => Doubt,
 });
 
+/// A reply counts as delayed if it takes this much longer than the peer's quickest.
+pub const DELAY_MIN: Duration = Duration::from_millis(25);
+
 /// The last answered heartbeat to a peer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echo {
     pub arrived_at: Instant,
     pub round_trip: Duration,
+    /// The number of replies so far that took [`DELAY_MIN`] longer than the quickest one.
+    pub delayed_count: u32,
 }
 
 /// A member's clocks at one moment. All times are in Unix microseconds.
@@ -138,6 +143,8 @@ struct Peer {
     replied_at: Instant,
     /// When the last reply arrived, and how long it took.
     last_reply: Option<(Instant, Duration)>,
+    round_trip_min: Duration,
+    delayed_count: u32,
     /// Since when no reply has been prompt.
     slow_since: Option<Instant>,
     /// Whether the peer's process is gone: a connection was reset and the reconnect was refused.
@@ -148,6 +155,10 @@ impl Peer {
     fn note_reply(&mut self, now: Instant, sent_at: Instant) {
         let round_trip = now.since(sent_at);
         self.replied_at = self.replied_at.max(sent_at);
+        self.round_trip_min = self.round_trip_min.min(round_trip);
+        if round_trip > self.round_trip_min + DELAY_MIN {
+            self.delayed_count = self.delayed_count.wrapping_add(1);
+        }
         let previous = self.last_reply.replace((now, round_trip));
         if previous.is_some_and(|(_, it)| round_trip > it + ROUND_TRIP_STEP_MAX) {
             self.slow_since = None;
@@ -234,6 +245,8 @@ impl Heartbeats {
             heard_at: now,
             replied_at: now,
             last_reply: None,
+            round_trip_min: Duration::MAX,
+            delayed_count: 0,
             slow_since: None,
             is_refused: false,
         };
@@ -289,7 +302,8 @@ impl Heartbeats {
     #[must_use]
     pub fn echo(&self, member: Member) -> Option<Echo> {
         let peer = self.peers.get(&member.node).filter(|it| it.member == member)?;
-        peer.last_reply.map(|(arrived_at, round_trip)| Echo { arrived_at, round_trip })
+        let (arrived_at, round_trip) = peer.last_reply?;
+        Some(Echo { arrived_at, round_trip, delayed_count: peer.delayed_count })
     }
 
     /// Returns the members with which this node exchanges heartbeats.
@@ -457,6 +471,8 @@ mod tests {
             heard_at: at(0),
             replied_at: at(0),
             last_reply: None,
+            round_trip_min: Duration::MAX,
+            delayed_count: 0,
             slow_since: None,
             is_refused: false,
         };

@@ -30,3 +30,4 @@ pub(crate) mod permissions;
 mod placement;
 pub(crate) mod rebalance;
 pub(crate) mod stop;
+pub(crate) mod upstash;

@@ -33,6 +33,16 @@ impl State {
         if !is_json {
             return Err(Problem::new(415, "not-json", "send the body as application/json"));
         }
+        self.whole_body(parts, body, len_max).await
+    }
+
+    /// Reads a request body of any type and at most `len_max` bytes.
+    pub(super) async fn whole_body(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        len_max: usize,
+    ) -> Result<BufferedBody<'_>, Problem> {
         if parts.headers.contains_key(CONTENT_RANGE) {
             let detail = "partial writes are not supported: send the body without Content-Range";
             return Err(Problem::new(400, "partial-write", detail));

@@ -22,6 +22,7 @@ use super::access::{Audit, AuditedBody, Caller, check_permission, is_audited};
 use super::api::health::is_verbose;
 use super::api::invalidations::HomePositions;
 use super::api::operations::Operations;
+use super::api::upstash;
 use super::dashboard;
 use super::idempotency::claim::handle_once;
 use super::idempotency::{
@@ -127,6 +128,9 @@ impl State {
         if let Some(problem) = reply.extensions().get::<Problem>().filter(|_| class.is_counted()) {
             self.shared.node.telemetry.count_http_error(problem.status, problem.code);
         }
+        if class == Class::Upstash {
+            upstash::restate_problem(&mut reply);
+        }
         let headers = reply.headers_mut();
         let is_new = !headers.contains_key("ringhold-node");
         if is_new && let Ok(name) = HeaderValue::from_str(&self.shared.node.name) {
@@ -170,6 +174,9 @@ async fn authenticate_and_route(
     if node.users.is_awaiting_map() && !class.is_probe() && class != Class::Status {
         let joined = state.shared.status.await_map(|_| true);
         tokio::time::timeout(JOIN_WAIT, joined).await.map_err(|_| Problem::not_joined())?;
+    }
+    if class == Class::Upstash {
+        upstash::check_query(parts)?;
     }
     let sender = caller.authenticate(parts, node);
     // The dashboard's files and plain health checks hold no data. They need no password, and
@@ -262,7 +269,10 @@ async fn check_input(
     // Monitors, links and cache busters add parameters of their own. A read that has none to
     // mistype loses nothing by ignoring them.
     let has_query = route.parameters.iter().any(|it| it.location == Location::Query);
-    if route.class.is_probe() || route.method == "get" && !has_query {
+    if route.class.is_probe()
+        || route.class == Class::Upstash
+        || route.method == "get" && !has_query
+    {
         return Ok(Query::default());
     }
     Query::parse(long_uri::query(parts), route.parameters)

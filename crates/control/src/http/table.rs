@@ -11,6 +11,7 @@ mod keys;
 mod monitoring;
 mod namespaces;
 mod node;
+mod upstash;
 
 use std::pin::Pin;
 
@@ -159,6 +160,8 @@ pub(super) enum Class {
     Keys,
     Batch,
     Commands,
+    /// Commands in the Upstash protocol, which has its own query and its own form of errors.
+    Upstash,
     /// A health check, which needs no password.
     Health,
     Metrics,
@@ -230,8 +233,8 @@ impl Route {
         };
         let (variable, suffix) = rest.split_once('}')?;
         let name = path.strip_prefix(prefix)?.strip_suffix(suffix)?;
-        // A key or a channel is the rest of the path.
-        let is_whole = matches!(variable, "key" | "channel") || !name.contains('/');
+        // A key, a channel or a command is the rest of the path.
+        let is_whole = matches!(variable, "key" | "channel" | "command") || !name.contains('/');
         (is_whole && path != prefix).then_some(name)
     }
 }
@@ -269,6 +272,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Route> {
         namespaces::ROUTES,
         node::ROUTES,
         monitoring::ROUTES,
+        upstash::ROUTES,
     ];
     keys::ROUTES.into_iter().chain(others).flatten()
 }

@@ -45,6 +45,8 @@ pub(crate) struct Condition {
     pub(super) full_nodes: Vec<String>,
     pub(super) stuck_voters: Vec<String>,
     pub(super) lagging_peers: Vec<String>,
+    /// The peers that keep replying late, although their shortest round trip is normal.
+    pub(super) erratic_peers: Vec<String>,
     pub(crate) round_trips: BTreeMap<String, Duration>,
     pub(super) is_backing_off: bool,
     /// The values of `--allow-without`.
@@ -103,7 +105,11 @@ impl Observations {
     pub(super) fn record(&mut self, shared: &Shared, storage: Storage, now: Now) {
         self.incidents.record(now.instant, Totals::of(shared));
         if let Some(view) = shared.status.view() {
-            self.round_trips.record(&view, &shared.status.voter_status().round_trips);
+            let named =
+                shared.status.voter_status().echoes.into_iter().filter_map(|(peer, echo)| {
+                    Some((view.map.node(peer.node)?.name.to_string(), echo))
+                });
+            self.round_trips.record(named.collect());
         }
         self.storage = storage;
     }
@@ -161,6 +167,7 @@ impl Condition {
             full_nodes: voters.full,
             stuck_voters: voters.stuck,
             lagging_peers: [voters.lagging, outliers.unwrap_or_default()].concat(),
+            erratic_peers: round_trips.erratic(),
             round_trips: round_trips.all(),
             is_backing_off: !voters.backoff.is_zero(),
             undeclared: voters.undeclared,

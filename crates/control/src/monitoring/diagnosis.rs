@@ -23,6 +23,8 @@ use ringhold_server::status::MemberStatus;
 
 /// A backup is overdue after two intervals and this time.
 const BACKUP_GRACE: Duration = Duration::from_secs(600);
+/// The most subjects of one problem in the metrics, which every node of a large cluster exports.
+const SUBJECTS_MAX: usize = 32;
 
 /// The observations that a diagnosis is based on. The default is a node that is not a member.
 #[derive(Debug, Default)]
@@ -69,6 +71,14 @@ impl Facts {
     /// Returns the code of every kind of problem, and whether the cluster has it.
     pub(crate) fn codes(&self) -> impl Iterator<Item = (&'static str, bool)> {
         RULES.iter().map(|it| (it.code, (it.detect)(self).is_some()))
+    }
+
+    /// Returns the code of each problem that the cluster has, once with each of its subjects.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = (&'static str, String)> {
+        RULES.iter().flat_map(|rule| {
+            let subjects = (rule.detect)(self).into_iter().flat_map(|finding| finding.subjects);
+            subjects.take(SUBJECTS_MAX).map(|subject| (rule.code, subject))
+        })
     }
 
     /// Returns the round trips from `node` to its peers.
@@ -146,10 +156,11 @@ impl Facts {
 
     pub(crate) fn diagnose(self) -> Health {
         let problem = |&Rule { code, status, detect, remedy: general, .. }| {
-            let Finding { summary, subject, remedy } =
+            let Finding { summary, subjects, remedy } =
                 detect(&self).filter(|_| status != Status::Ok)?;
             let remedy = remedy.unwrap_or_else(|| general.to_owned());
-            let remedy = subject.map(|it| remedy.replace("NAME", &it)).unwrap_or(remedy);
+            let remedy =
+                if let [only] = &subjects[..] { remedy.replace("NAME", only) } else { remedy };
             Some(HealthProblem { code: code.into(), status, summary, remedy })
         };
         let problems: Vec<_> = RULES.iter().filter_map(problem).collect();

@@ -35,9 +35,9 @@ impl Controller {
         self.heartbeats.has_peer(member) && self.slack() < LEASE
     }
 
-    /// Returns the round trip of the last heartbeat that each peer has answered.
-    pub fn round_trips(&self) -> impl Iterator<Item = (Member, Duration)> {
-        self.heartbeats.peers().filter_map(|it| Some((it, self.echo(it)?.round_trip)))
+    /// Returns the last heartbeat that each peer has answered.
+    pub fn echoes(&self) -> impl Iterator<Item = (Member, Echo)> {
+        self.heartbeats.peers().filter_map(|it| Some((it, self.echo(it)?)))
     }
 
     pub(crate) fn echo(&self, member: Member) -> Option<Echo> {

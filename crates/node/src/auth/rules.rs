@@ -73,6 +73,24 @@ pub(crate) struct NamespaceName {
     pub(crate) id: Option<NamespaceId>,
 }
 
+/// The channels of a user who is new or has been reset: `acl-pubsub-default`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ChannelDefault {
+    #[default]
+    None,
+    All,
+}
+
+impl ChannelDefault {
+    /// Returns the rule that has this effect.
+    pub(crate) const fn rule(self) -> &'static str {
+        match self {
+            Self::None => "resetchannels",
+            Self::All => "allchannels",
+        }
+    }
+}
+
 /// An invalid rule or user name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RuleError(String);
@@ -122,10 +140,18 @@ impl User {
         }
     }
 
+    /// Like [`Self::new`], for a user whom an operator defines.
+    pub(crate) fn initial(name: &str, channels: ChannelDefault) -> Self {
+        let mut user = Self::new(name);
+        user.selectors[0] = Selector::initial(channels);
+        user
+    }
+
     /// Parses rules that a node has written. Those of a newer release may be unknown here, and the
     /// user may then do nothing.
     pub(crate) fn from_stored(name: &str, rules: &str) -> Self {
-        let user = Self::new(name).with(rules.split_ascii_whitespace().map(str::as_bytes));
+        let user = Self::new(name)
+            .with(rules.split_ascii_whitespace().map(str::as_bytes), ChannelDefault::None);
         user.unwrap_or_else(|_| Self::new(name))
     }
 
@@ -138,6 +164,7 @@ impl User {
     pub(crate) fn with<'a>(
         mut self,
         rules: impl Iterator<Item = &'a [u8]>,
+        channels: ChannelDefault,
     ) -> Result<Self, RuleError> {
         let too_long = || RuleError(format!("rules: they exceed {RULES_LEN_MAX} bytes"));
         let (mut open, mut len) = (None, 0);
@@ -148,8 +175,10 @@ impl User {
             }
             let result = match (open.take(), rule) {
                 (Some(selector), rest) => self.extend_selector(selector, rest),
-                (None, [b'(', rest @ ..]) => self.extend_selector(Selector::default(), rest),
-                (None, _) => self.apply(rule).map(|()| None),
+                (None, [b'(', rest @ ..]) => {
+                    self.extend_selector(Selector::initial(channels), rest)
+                }
+                (None, _) => self.apply(rule, channels).map(|()| None),
             };
             open = result.map_err(|reason| RuleError::at(idx, rule, reason))?;
         }
@@ -179,7 +208,7 @@ impl User {
         Ok(None)
     }
 
-    fn apply(&mut self, rule: &[u8]) -> RuleResult {
+    fn apply(&mut self, rule: &[u8], channels: ChannelDefault) -> RuleResult {
         if let [sign @ (b'>' | b'<' | b'#' | b'!'), rest @ ..] = rule {
             return self.change_password(*sign, rest);
         }
@@ -189,7 +218,7 @@ impl User {
             "off" => self.is_enabled = false,
             "nopass" => self.passwords = None,
             "resetpass" => self.passwords = Some(Passwords::default()),
-            "reset" => *self = Self::new(&self.name),
+            "reset" => *self = Self::initial(&self.name, channels),
             "clearselectors" => self.selectors.truncate(1),
             "unbind" => self.bound = None,
             "" | "sanitize-payload" | "skip-sanitize-payload" => {}
@@ -252,6 +281,13 @@ impl User {
 }
 
 impl Selector {
+    fn initial(channels: ChannelDefault) -> Self {
+        match channels {
+            ChannelDefault::None => Self::default(),
+            ChannelDefault::All => Self { channels: vec!["*".to_owned()], ..Self::default() },
+        }
+    }
+
     fn apply(&mut self, rule: &str) -> RuleResult {
         let lowercase = rule.to_ascii_lowercase();
         match (rule.split_at_checked(1), lowercase.as_str()) {

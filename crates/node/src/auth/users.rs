@@ -16,7 +16,7 @@ use super::file::AclFile;
 use super::imports::ImportGuard;
 use super::passwords::{PasswordDigest, Passwords, digest_of};
 use super::peers::PeerProof;
-use super::rules::User;
+use super::rules::{ChannelDefault, User};
 use super::throttle::Throttle;
 use crate::namespaces::Namespaces;
 use crate::telemetry::lock;
@@ -37,6 +37,7 @@ pub struct LocalUsers {
     pub file: Option<AclFile>,
     /// Whether a client that does not log in keeps the permissions that it has without the files.
     pub is_login_optional: bool,
+    pub channel_default: ChannelDefault,
 }
 
 /// The reason why a login failed.

@@ -8,6 +8,7 @@ use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::limits::DEFAULT_USER;
 
+use crate::auth::ChannelDefault;
 use crate::auth::LocalUsers;
 use crate::auth::peers::need_password;
 use crate::auth::rules::{RuleError, User, parse_name};
@@ -80,7 +81,10 @@ pub fn check_stored(
     rules: &str,
     node: &NodeState,
 ) -> Result<Option<UserChange>, String> {
-    let parse = |name| User::new(name).with(rules.split_ascii_whitespace().map(str::as_bytes));
+    let parse = |name| {
+        User::new(name)
+            .with(rules.split_ascii_whitespace().map(str::as_bytes), ChannelDefault::None)
+    };
     let user = parse_name(name.as_bytes())
         .and_then(parse)
         .map_err(|error| format!("user {name:?}: {error}"))?;
@@ -132,9 +136,9 @@ fn changed_user(
             ));
         }
         None if name == DEFAULT_USER => local.initial_default_user(),
-        None => User::new(name),
+        None => User::initial(name, local.channel_default),
     };
-    user.with(rules()).map_err(invalid)
+    user.with(rules(), local.channel_default).map_err(invalid)
 }
 
 fn check_not_in_file(name: &str, local: &LocalUsers) -> Result<(), Failure> {

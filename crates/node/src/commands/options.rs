@@ -41,7 +41,7 @@ impl Expiry {
             Self::For(ttl) => Some(UnixTime(clock.after(ttl).as_millis().min(DEADLINE_MAX_MILLIS))),
             Self::Until(unix_ms, wall) => {
                 let millis = u64::try_from(wall.to_deadline(unix_ms, clock)).unwrap_or(0);
-                Some(UnixTime(millis.min(DEADLINE_MAX_MILLIS)))
+                Some(UnixTime(millis))
             }
             Self::Default | Self::Cached | Self::Keep | Self::Never => None,
         }

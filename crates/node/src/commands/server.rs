@@ -1,5 +1,5 @@
-//! Commands about the node and its cluster. This file has the small ones: `TIME`, `WAIT` and
-//! `WAITAOF`.
+//! Commands about the node and its cluster. This file has the small ones: `TIME`, `MODULE`,
+//! `WAIT` and `WAITAOF`.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod acl;
@@ -20,6 +20,7 @@ pub(super) mod reports;
 mod requirepass;
 pub(crate) mod save;
 pub(crate) mod sentinel;
+pub(super) mod shutdown;
 pub(super) mod sync;
 pub(super) mod traces;
 
@@ -28,9 +29,20 @@ use std::sync::atomic::Ordering;
 use ringhold_request::error::Failure;
 use ringhold_request::number;
 use ringhold_types::time::Duration;
+use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
 use crate::connection::{Awaited, WaitCommand};
+
+/// `MODULE HELP | LIST`
+pub(super) fn module(call: &mut Call<'_, '_>) -> CommandResult {
+    if call.args.is(1, "list") {
+        call.reply().array(0);
+    } else {
+        command::help(call, CommandId::Module);
+    }
+    Ok(())
+}
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {

@@ -110,6 +110,7 @@ macro_rules! log_len {
 }
 
 pub(crate) const SETTINGS: &[Setting] = &[
+    fixed("acl-pubsub-default", |node| node.users.local().channel_default.rule().to_owned()),
     mutable(
         "acllog-max-len",
         |node| node.users.denials.len_max().to_string(),
@@ -131,7 +132,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     log_len!("commandlog-large-request-max-len", large_logs[0]),
     log_threshold!("commandlog-reply-larger-than", large_logs[1]),
     log_threshold!("commandlog-request-larger-than", large_logs[0]),
-    fixed("databases", |_| DATABASES.to_string()),
+    fixed("databases", |node| node.tunables.database_count.load(Relaxed).to_string()),
     mutable(
         "failover-timeout",
         |node| (node.tunables.failover_timeout_ms.load(Relaxed) / 1000).to_string(),

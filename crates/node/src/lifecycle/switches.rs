@@ -21,6 +21,8 @@ const CUT_OFF_DELAY: Duration = Duration::from_secs(2);
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 /// The channels for a replica that is new, has failed, and has recovered.
 const REPLICA_CHANNELS: [&[u8]; 3] = [b"+slave", b"+sdown", b"-sdown"];
+/// The channels for a primary that has failed, in the view of this node and of the quorum.
+const FAILURE_CHANNELS: [&[u8]; 2] = [b"+sdown", b"+odown"];
 
 /// Records this node's ports in the map.
 #[derive(Debug, Default)]
@@ -78,7 +80,8 @@ pub(super) fn follow_role(view: &View, node: &NodeState) {
 
 /// Publishes the differences between two views as the events of a Sentinel.
 pub(super) fn announce(before: &View, view: &View, node: &NodeState) {
-    if !REPLICA_CHANNELS.iter().chain([&SWITCH_CHANNEL]).any(|it| node.broker.may_notify(it)) {
+    let mut channels = REPLICA_CHANNELS.into_iter().chain(FAILURE_CHANNELS).chain([SWITCH_CHANNEL]);
+    if !channels.any(|channel| node.broker.may_notify(channel)) {
         return;
     }
     let has_promotion = [before, view].iter().any(|it| promoted(&it.map, node).is_some());
@@ -91,19 +94,51 @@ pub(super) fn announce(before: &View, view: &View, node: &NodeState) {
         };
         let events = replica_events(&old, &new);
         for (name, target) in &new.targets {
-            let primary = format!("{} {}", target.host, target.port);
             let left =
                 former.iter().find(|(of, it)| of == name && it.address() != target.address());
-            if let Some((_, left)) = left {
-                let text = format!("{name} {} {} {primary}", left.host, left.port);
-                node.broker.notify_local(port, SWITCH_CHANNEL, text.as_bytes());
+            let mut messages = Vec::new();
+            if let Some(&(_, left)) = left {
+                let has_failed =
+                    !view.map.is_alive(left.member) || node.process.is_suspect(left.member);
+                if has_failed {
+                    messages.extend(failure_messages(name, left, new.sentinel_count));
+                }
+                messages.extend(switch_messages(name, left, *target));
             }
-            for (channel, it) in &events {
-                let text = format!("slave {0}:{1} {0} {1} @ {name} {primary}", it.host, it.port);
+            for &(channel, replica) in &events {
+                let message = (channel, replica_text(name, replica, *target));
+                if !messages.contains(&message) {
+                    messages.push(message);
+                }
+            }
+            for (channel, text) in messages {
                 node.broker.notify_local(port, channel, text.as_bytes());
             }
         }
     }
+}
+
+type Message = (&'static [u8], String);
+
+fn failure_messages(service: &str, primary: Server<'_>, sentinel_count: usize) -> [Message; 2] {
+    let [subjective, objective] = FAILURE_CHANNELS;
+    let text = format!("master {service} {} {}", primary.host, primary.port);
+    let quorum = sentinel_count / 2 + 1;
+    [(subjective, text.clone()), (objective, format!("{text} #quorum {quorum}/{quorum}"))]
+}
+
+/// A Sentinel makes the former primary a replica. node-redis reacts only to that second message.
+fn switch_messages(service: &str, old: Server<'_>, new: Server<'_>) -> [Message; 2] {
+    let switch = format!("{service} {} {} {} {}", old.host, old.port, new.host, new.port);
+    [(SWITCH_CHANNEL, switch), (REPLICA_CHANNELS[0], replica_text(service, old, new))]
+}
+
+fn replica_text(
+    service: &str,
+    Server { host, port, .. }: Server<'_>,
+    primary: Server<'_>,
+) -> String {
+    format!("slave {host}:{port} {host} {port} @ {service} {} {}", primary.host, primary.port)
 }
 
 /// Returns the `--resp` ports that the clients of each service may have to leave.

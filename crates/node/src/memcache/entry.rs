@@ -12,7 +12,6 @@ use ringhold_wire::memcache::Expiration;
 use ringhold_wire::memcache::encode::{Exchange, Status};
 
 use super::errors;
-use crate::commands::TTL_MAX_MILLIS;
 use crate::commands::ops::stays_cached;
 use crate::state::NodeState;
 
@@ -99,8 +98,7 @@ impl Editor<'_> {
             Expiration::After(secs) => Some(Duration::from_secs(secs.into())),
             Expiration::At(secs) => {
                 let wall = self.request.node.clock.wall(self.request.now).unix();
-                let ttl = UnixTime(u64::from(secs) * 1000).remaining(wall);
-                Some(ttl.min(Duration::from_millis(TTL_MAX_MILLIS)))
+                Some(UnixTime(u64::from(secs) * 1000).remaining(wall))
             }
         }
     }

@@ -9,6 +9,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{World, send_all};
+use crate::auth::ChannelDefault;
 use crate::auth::file::AclFile;
 use crate::auth::{LocalUsers, LoginError, User, Users};
 use crate::connection::Disposition;
@@ -16,7 +17,7 @@ use crate::telemetry::Telemetry;
 
 pub(super) fn users_of(text: &str) -> Users {
     Users::new(LocalUsers {
-        file: Some(AclFile::parse(text).expect(text)),
+        file: Some(AclFile::parse(text, ChannelDefault::None).expect(text)),
         ..LocalUsers::default()
     })
 }
@@ -168,7 +169,9 @@ fn stored_rules_recreate_the_user() {
     for _ in 0..5000 {
         let pick = |_| words[usize::try_from(prng.below(words.len() as u64)).expect("it is small")];
         let rules: Vec<_> = (0..6).map(pick).collect();
-        if let Ok(user) = User::new("u").with(rules.iter().map(|rule| rule.as_bytes())) {
+        if let Ok(user) =
+            User::new("u").with(rules.iter().map(|rule| rule.as_bytes()), ChannelDefault::None)
+        {
             let stored = User::from_stored("u", &user.rules());
             assert_eq!(format!("{stored:?}"), format!("{user:?}"), "{rules:?}");
             valid_count += 1;
@@ -179,7 +182,13 @@ fn stored_rules_recreate_the_user() {
 
 #[test]
 fn file_errors_name_the_line_but_no_password() {
-    assert!(AclFile::parse("\u{feff}# users\r\n\r\nuser\ta  on >hush role=admin \r\n").is_ok());
+    assert!(
+        AclFile::parse(
+            "\u{feff}# users\r\n\r\nuser\ta  on >hush role=admin \r\n",
+            ChannelDefault::None
+        )
+        .is_ok()
+    );
     for (text, start) in [
         ("# nobody", "it defines no user"),
         ("\nhush", "line 2: expected"),
@@ -193,7 +202,7 @@ fn file_errors_name_the_line_but_no_password() {
         ("user a (+get", "line 1: error in selector"),
         ("user a\nuser a", "line 2: user a is defined twice"),
     ] {
-        let error = AclFile::parse(text).expect_err(text);
+        let error = AclFile::parse(text, ChannelDefault::None).expect_err(text);
         assert!(error.starts_with(start) && !error.contains("hush"), "{error}");
     }
 }

@@ -81,9 +81,10 @@ fn exget_reports_the_ttl_set_by_exset() {
             ("EXSET a w EX 2 STALEFOR 3000", OK),
             ("EXGET a WITHTTL", "*3 $1 w :1800000000000003 :2000"),
             ("PTTL a", ":5000"),
-            // Both deadlines are clamped to the maximum, in 2059.
+            // The hard deadline is clamped to the maximum.
             ("EXSET b v PX 9000000000000000 STALEFOR 9223372036854775807", OK),
-            ("EXGET b WITHTTL", "*3 $1 v :1800000000000000 :1035201227774"),
+            ("EXGET b WITHTTL", "*3 $1 v :1800000000000000 :9000000000000000"),
+            ("PEXPIRETIME b", ":9223372036854775807"),
         ],
     );
     let advance = |world: &mut World, millis| {
@@ -94,6 +95,30 @@ fn exget_reports_the_ttl_set_by_exset() {
     check_in(&mut world, &[("EXGET a WITHTTL", "*3 $1 w :1800000000000003 :-500")]);
     advance(&mut world, 2500);
     check_in(&mut world, &[("EXGET a WITHTTL", NIL)]);
+}
+
+#[test]
+fn deadline_after_2059_is_kept_exactly() {
+    check_in(
+        &mut World::resp(),
+        &[
+            ("SET a v EX 3153600000", OK),
+            ("TTL a", ":3153600000"),
+            ("SET a w EX 10", OK),
+            ("PEXPIREAT a 253402300799999", ":1"),
+            ("APPEND a x", ":2"),
+            ("RENAME a b", OK),
+            ("PEXPIRETIME b", ":253402300799999"),
+            ("PEXPIREAT b 9223372036854775807", ":1"),
+            ("EXPIRETIME b", ":9223372036854775"),
+            ("PERSIST b", ":1"),
+            ("TTL b", ":-1"),
+            ("GET b", "$2 wx"),
+            ("HSET h f v", ":1"),
+            ("HPEXPIREAT h 253402300799999 FIELDS 1 f", "*1 :1"),
+            ("HPEXPIRETIME h FIELDS 1 f", "*1 :253402300799999"),
+        ],
+    );
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub const NEEDS_CONNECTION_DETAIL: &str = "this command changes the state of a R
 #[derive(Clone, Copy, Debug)]
 pub struct CommandRules {
     row: Option<&'static Command>,
-    /// Whether the command sets state for later commands of its connection.
+    /// Whether the command sets state for later commands of its connection, or closes it.
     pub needs_connection: bool,
     /// Whether the command runs a script.
     pub is_script: bool,
@@ -28,16 +28,19 @@ impl CommandRules {
     /// Looks up the command with this name and first argument.
     #[must_use]
     pub fn of(name: &[u8], first: &[u8]) -> Self {
-        use CommandId::{Auth, Client, Hello, Monitor, Quit, Reset, Select};
+        use CommandId::{Auth, Client, Hello, Monitor, Quit, Reset, Select, Shutdown};
         let id = find(name);
         let row = id.map(|id| id.resolve(first));
-        let needs_connection = matches!(id, Some(Auth | Hello | Monitor | Quit | Reset | Select))
-            || id == Some(Client)
-                && row
-                    .is_some_and(|it| matches!(it.short_name(), "reply" | "tracking" | "caching"))
-            || row
-                .is_some_and(|row| row.name.ends_with("subscribe") || row.name == "import|attach")
-            || row.is_some_and(|row| row.group == Group::Transactions);
+        let needs_connection =
+            matches!(id, Some(Auth | Hello | Monitor | Quit | Reset | Select | Shutdown))
+                || id == Some(Client)
+                    && row.is_some_and(|it| {
+                        matches!(it.short_name(), "reply" | "tracking" | "caching")
+                    })
+                || row.is_some_and(|row| {
+                    row.name.ends_with("subscribe") || row.name == "import|attach"
+                })
+                || row.is_some_and(|row| row.group == Group::Transactions);
         let is_script = id.is_some_and(CommandId::runs_script);
         Self { row, needs_connection, is_script }
     }

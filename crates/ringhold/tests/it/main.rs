@@ -14,5 +14,6 @@ mod optional_security;
 mod request_bodies;
 mod resp;
 mod stalled_clients;
+mod upstash;
 
 use ringhold_testkit::embedded::{await_ready, settings, start, tcp, with_password};

@@ -414,6 +414,7 @@ impl MemberLoop {
                  docs/compatibility.md and --disable-command"
             );
         }
+        self.shared.node.process.set_suspects(&voters.suspects);
         status.set_voter_status(voters);
         status.set_cut_links(self.machine.cut_links());
         if status.view().is_some_and(|view| is_released(&view.map, view.me, controller.is_voter()))

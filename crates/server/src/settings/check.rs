@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Settings as Cluster;
 use ringhold_cluster::map::node::NodeName;
+use ringhold_node::namespaces::database_named;
 use ringhold_node::namespaces::{EVICTION_POLICIES, EvictionPolicy};
 use ringhold_node::state::DisabledCommands;
 use ringhold_script as script;
@@ -11,7 +12,6 @@ use ringhold_shard::messaging::events::EventClasses;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
 use ringhold_types::size::ByteSize;
-use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, check_host_and_port};
 use super::{
@@ -56,7 +56,7 @@ impl Settings {
             let reason = format!("must be default, or one of {}", EVICTION_POLICIES.join(", "));
             return Err(SettingsError::new("maxmemory-policy", reason));
         }
-        if let Some(name) = self.single_layout.iter().find(|name| database(name).is_none()) {
+        if let Some(name) = self.single_layout.iter().find(|name| database_named(name).is_none()) {
             let reason = format!(
                 "`{name}` is not a database: use default or db1 to db15, and `ringhold ns set` for \
                  other namespaces"

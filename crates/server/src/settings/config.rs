@@ -7,10 +7,10 @@ use ringhold_membership::handshake::{Secret, TooShort};
 use ringhold_node::auth::Passwords;
 use ringhold_node::lifecycle::layout_driver::Preset;
 use ringhold_node::namespaces::EvictionPolicy;
+use ringhold_node::namespaces::database_named;
 use ringhold_request::buffer_budget::BUFFER_LEN_MAX_DEFAULT;
 use ringhold_script as script;
 use ringhold_types::limits::VALUE_LEN_DEFAULT;
-use ringhold_wire::http::decode::database;
 
 use super::announced::name_of;
 use super::{
@@ -331,7 +331,10 @@ impl Settings {
     /// Returns whether this node is given any passwords or users.
     #[must_use]
     pub fn has_passwords(&self) -> bool {
-        self.password.is_some() || self.password_file.is_some() || self.acl_file.is_some()
+        self.password.is_some()
+            || self.password_file.is_some()
+            || self.acl_file.is_some()
+            || self.redis.users.as_ref().is_some_and(|users| !users.admits_anyone())
     }
 
     /// Returns the names that HTTP clients may use in `Host`: the configured ones and the announced
@@ -349,7 +352,7 @@ impl Settings {
     }
 
     pub(crate) fn layout_preset(&self) -> Preset {
-        let databases = self.single_layout.iter().filter_map(|name| database(name)).collect();
+        let databases = self.single_layout.iter().filter_map(|name| database_named(name)).collect();
         Preset {
             databases,
             is_evicted: self.is_single_evicted,

@@ -1,7 +1,11 @@
 //! The settings that only the `ringhold` program passes, mostly as a stand-in for `redis-server`.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_node::auth::ChannelDefault;
+use ringhold_node::auth::file::AclFile;
 use ringhold_node::commands::settings::{check_preset, preset};
-use ringhold_node::state::NodeState;
+use ringhold_node::state::{NodeState, ShutdownHook};
 
 use super::SettingsError;
 
@@ -20,6 +24,14 @@ pub struct RedisSettings {
     pub reserve_ceiling: Option<usize>,
     /// Takes each later value of `loglevel`.
     pub on_log_level: Option<fn(&str)>,
+    /// Stops the process for `SHUTDOWN`.
+    pub on_shutdown: Option<ShutdownHook>,
+    /// The setting `databases`.
+    pub database_count: Option<u16>,
+    /// The setting `acl-pubsub-default`.
+    pub channel_default: ChannelDefault,
+    /// The users of the `user` lines, which take the place of an ACL file.
+    pub users: Option<AclFile>,
 }
 
 impl RedisSettings {
@@ -45,6 +57,12 @@ impl RedisSettings {
         self.connections_ceiling
             .inspect(|it| _ = node.tunables.connections_ceiling.get_or_init(|| *it));
         self.on_log_level.inspect(|it| _ = node.tunables.on_log_level.get_or_init(|| *it));
+        if let Some(hook) = self.on_shutdown {
+            node.tunables.on_shutdown.get_or_init(|| hook);
+        }
+        if let Some(count) = self.database_count {
+            node.tunables.database_count.store(count, Relaxed);
+        }
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
-use super::{ALIGN, EPOCH_MS, Item, ItemDraft, NEVER, Payload, set_credit, set_deadlines};
+use super::{ALIGN, EPOCH_MS, Item, ItemDraft, Payload, is_far, set_credit, set_deadlines};
 use crate::compression::KIND_COMPRESSED;
 use crate::entry::KIND_MAX;
 
@@ -44,8 +44,9 @@ impl FuzzInput<'_> {
 
     fn deadlines(&mut self) -> Deadlines {
         let mut time = |bit: u8| {
-            let (has, at) = (self.byte() >> bit & 1 == 1, self.number(5));
-            has.then_some(UnixTime(EPOCH_MS - 1000 + at))
+            let choice = self.byte();
+            let at = self.number(5) << if choice >= 224 { choice % 24 } else { 0 };
+            (choice >> bit & 1 == 1).then_some(UnixTime(EPOCH_MS - 1000 + at))
         };
         let (hard, soft) = (time(0), time(0));
         Deadlines { hard, soft, is_cached: hard.is_none() && self.byte() & 1 == 1 }
@@ -54,7 +55,7 @@ impl FuzzInput<'_> {
 
 /// Clamps the deadlines to the range that an item can represent.
 fn clamp_deadlines(deadlines: Deadlines) -> Deadlines {
-    let clamp = |time: UnixTime| UnixTime(time.0.clamp(EPOCH_MS, EPOCH_MS + NEVER - 1));
+    let clamp = |time: UnixTime| UnixTime(time.0.max(EPOCH_MS));
     Deadlines { hard: deadlines.hard.map(clamp), soft: deadlines.soft.map(clamp), ..deadlines }
 }
 
@@ -123,7 +124,8 @@ pub fn check(input: &[u8]) -> u16 {
     read(&buf, stored, credit);
     let others = input.deadlines();
     let has_fields = (others.hard.is_none() || deadlines.hard.is_some())
-        && (others.soft.is_none() || deadlines.soft.is_some());
+        && (others.soft.is_none() || deadlines.soft.is_some())
+        && (!is_far(others) || is_far(deadlines));
     assert_eq!(
         set_deadlines(&mut buf, others),
         has_fields,

@@ -2,7 +2,11 @@
 //!
 //! A Service selects pods by their labels and their readiness. The readiness cannot tell the
 //! primary apart, because a rolling update waits for each pod to be ready.
+//!
+//! A failed machine takes its sidecar along, so a pod with the label also removes it from the pods
+//! of failed nodes. A pod has the name of its node.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,12 +72,15 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
     let tls = TlsOptions::default().ca_file(args.service_account_dir.join("ca.crt"));
     let api = Client::of(args.api_authority()).with_tls(&tls)?;
     let namespace = args.read("namespace")?;
-    let path = format!("/api/v1/namespaces/{}/pods/{}", encoded(&namespace), encoded(&args.pod));
+    let pods = format!("/api/v1/namespaces/{}/pods/", encoded(&namespace));
+    let path = format!("{pods}{}", encoded(&args.pod));
+    let mut cleared = BTreeSet::new();
     let (mut written, mut last_error) = (None::<(bool, Instant)>, None);
     let (mut passed_at, mut detected) = (None, None);
     while !is_signaled.load(Ordering::Relaxed) {
-        passed_at = match probe(&node, &mut detected, &args.primary)? {
-            Probe::Passed => Some(now()),
+        let outcome = probe(&node, &mut detected, &args.primary)?;
+        passed_at = match outcome {
+            Probe::Passed { .. } => Some(now()),
             Probe::Failed { grace } => passed_at.filter(|at| now() < *at + grace),
         };
         let is_primary = passed_at.is_some();
@@ -87,6 +94,16 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
             }
             last_error = error;
         }
+        if let Probe::Passed { failed } = outcome
+            && written.is_some()
+        {
+            cleared.retain(|pod| failed.contains(pod));
+            for pod in failed {
+                if !cleared.contains(&pod) && args.clear_label(&api, &format!("{pods}{pod}")) {
+                    cleared.insert(pod);
+                }
+            }
+        }
         std::thread::park_timeout(PROBE_PERIOD);
     }
     Ok(Exit::Done)
@@ -94,11 +111,10 @@ pub(super) fn run(args: &LabelPodArgs) -> anyhow::Result<Exit> {
 
 /// Whether the node should get the clients of the database.
 enum Probe {
-    Passed,
+    /// `failed` has the percent-encoded names of the failed nodes.
+    Passed { failed: BTreeSet<String> },
     /// The label stays until the last success is as old as `grace`.
-    Failed {
-        grace: Duration,
-    },
+    Failed { grace: Duration },
 }
 
 /// Keeps a client that works in `detected`, because a node with TLS logs each test for it.
@@ -111,7 +127,9 @@ fn probe(node: &Client, detected: &mut Option<Client>, database: &str) -> anyhow
     let problem: Problem = response.json().unwrap_or_default();
     *detected = (problem.code != "tls-required").then_some(client);
     if response.status == 200 {
-        return Ok(Probe::Passed);
+        let names = response.field("ringhold-failed").unwrap_or_default().split_terminator(',');
+        let failed = names.filter(|name| !matches!(*name, "." | "..")).map(str::to_owned).collect();
+        return Ok(Probe::Passed { failed });
     }
     let grace = match problem.code.as_str() {
         "no-quorum" => ELECTION_TIME,
@@ -135,14 +153,24 @@ impl LabelPodArgs {
         Ok(text.trim().to_owned())
     }
 
-    fn write_label(&self, api: &Client, path: &str, value: &str) -> anyhow::Result<()> {
+    /// Returns whether the request needs no retry. The pod may be gone, or outside the role.
+    fn clear_label(&self, api: &Client, path: &str) -> bool {
+        matches!(self.patch(api, path, "false"), Ok(200..300 | 403 | 404))
+    }
+
+    /// Returns the status of the response.
+    fn patch(&self, api: &Client, path: &str, value: &str) -> anyhow::Result<u16> {
         let fields = [
             // The kubelet replaces the token from time to time.
             ("Authorization", format!("Bearer {}", self.read("token")?)),
             ("Content-Type", "application/merge-patch+json".to_owned()),
         ];
         let body = json!({ "metadata": { "labels": { LABEL: value } } }).to_string();
-        match api.with_timeout(TIMEOUT).request("PATCH", path, &fields, body.as_bytes())?.status {
+        Ok(api.with_timeout(TIMEOUT).request("PATCH", path, &fields, body.as_bytes())?.status)
+    }
+
+    fn write_label(&self, api: &Client, path: &str, value: &str) -> anyhow::Result<()> {
+        match self.patch(api, path, value)? {
             200..300 => Ok(()),
             401 | 403 => {
                 bail!("the API server refuses: allow the service account to patch the pod")

@@ -14,6 +14,8 @@ pub(super) enum Value {
     Mode,
     /// A number of replicas without the primary. Zero leaves the default.
     Replicas,
+    /// A number of databases.
+    Databases,
     /// `no` sets the flag.
     No,
 }
@@ -58,6 +60,7 @@ const CIPHERS: Rule = unmet(&[""], "a node offers only ECDHE with AEAD ciphers")
 const RULES: &[(&str, Rule)] = &[
     ("aclfile", Rule::Flag("acl-file", Value::Path)),
     ("availability-zone", Rule::Flag("zone", Value::Same)),
+    ("databases", Rule::Flag("database-count", Value::Databases)),
     ("io-threads", Rule::Flag("threads", Value::Same)),
     ("log-format", Rule::Optional("log-format", Value::LogFormat)),
     ("logfile", Rule::Optional("logfile", Value::Path)),
@@ -85,6 +88,7 @@ const RULES: &[(&str, Rule)] = &[
     ("slowlog-", Rule::Preset),
     ("tcp-keepalive", Rule::Preset),
     ("tracking-table-max-keys", Rule::Preset),
+    ("acl-pubsub-default", Rule::Combined),
     ("appenddirname", Rule::Combined),
     ("appendfilename", Rule::Combined),
     ("bind", Rule::Combined),
@@ -103,6 +107,7 @@ const RULES: &[(&str, Rule)] = &[
     ("tls-port", Rule::Combined),
     ("tls-protocols", Rule::Combined),
     ("unixsocket", Rule::Combined),
+    ("user", Rule::Combined),
     (
         "cluster-enabled",
         only(&["no"], "nodes form a cluster with --join, and serve its clients on --resp-cluster"),
@@ -111,12 +116,9 @@ const RULES: &[(&str, Rule)] = &[
     ("replicaof", REPLICA),
     ("sentinel", refused("every node answers Sentinel clients on its --resp port")),
     ("slaveof", REPLICA),
-    ("user", refused("move the `user` lines to a file for --acl-file")),
-    ("acl-pubsub-default", unmet(&["resetchannels"], "add `&*` to the rules of each user instead")),
     ("client-default-resp", unmet(&["2"], "clients choose their protocol with HELLO")),
     ("client-query-buffer-limit", unmet(&["1gb"], "use --max-pipeline instead")),
     ("daemonize", unmet(&["no"], "a node stays in the foreground: use systemd, or add `&`")),
-    ("databases", unmet(&["16"], "there are 16, and `ringhold ns set` creates more namespaces")),
     ("latency-tracking-info-percentiles", unmet(&["50 99 99.9"], "use LATENCY HISTOGRAM instead")),
     ("loadmodule", unmet(&[], "Ringhold has no modules, so their commands are unknown")),
     ("locale-collate", unmet(&["", "c", "c.utf-8", "posix"], "strings are compared as bytes")),

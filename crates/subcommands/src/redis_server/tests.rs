@@ -145,6 +145,9 @@ fn setting_that_cannot_be_kept_is_refused_with_its_remedy() {
         ("--unixsocketperm|999", "octal"),
         ("--tls-port|1|--tls-protocols|TLSv1.3", "TLS 1.2 and 1.3"),
         ("--save|60", "pairs"),
+        ("--databases|50", "at most 16"),
+        ("--acl-pubsub-default|some", "allchannels or"),
+        ("--user|app|on|+nothing", "modifier"),
         ("--port|70000", "number"),
         ("--requirepass", "one value"),
         ("--rename-command|CONFIG|hidden", "not renamed"),
@@ -232,17 +235,31 @@ fn variables_of_other_images_apply_unless_a_flag_overrides_them() {
 #[test]
 fn setting_that_protects_nothing_is_a_warning() {
     for (flags, expected) in [
-        ("--databases|50", "ns set"),
         ("--slowlog-max-len|-5", "slowlog-max-len=0 "),
         ("--lua-time-limit|120000", "using 60000"),
         ("--client-output-buffer-limit|other|0|0|0", "pubsub"),
-        ("--acl-pubsub-default|allchannels", "&*"),
         ("--log-format logfmt", "legacy or json"),
         ("--unixsocket|s|--unixsocketperm|770|--unixsocketgroup|web", "--socket-mode=448 "),
         ("--unixsocket|s|--unixsocketperm|777|--unixsocketgroup|web", "--socket-mode=511 "),
         ("--save||--shutdown-on-sigterm|save", "--snapshot-dir=."),
     ] {
         check(&format!("ringhold|serve|{flags}"), &["!error:", expected]);
+    }
+}
+
+#[test]
+fn user_lines_define_users_unless_they_repeat_the_password() {
+    // The SHA-256 digest of `p`.
+    let digest = "#148de9c5a7a44d19e56cd9ae1a554bf67847afb0c58f6e12fa29ac7ddfca9940";
+    let all = "sanitize-payload|~*|&*|alldbs|+@all";
+    for (flags, expected) in [
+        (format!("--user|default|on|nopass|{all}"), &["!--user-lines"][..]),
+        (format!("--requirepass|p|--user|default|on|{digest}|{all}"), &["!--user-lines", "pass=p"]),
+        (format!("--requirepass|q|--user|default|on|{digest}|{all}"), &[digest, "!--requirepass"]),
+        ("--requirepass|q|--user|default|on|nopass|+get".to_owned(), &["+get", "pass=q"]),
+        ("--user|app|on|>p|~a:*".to_owned(), &[digest, "!>p", "user default on nopass"]),
+    ] {
+        check(&format!("ringhold|redis-server|{flags}"), expected);
     }
 }
 

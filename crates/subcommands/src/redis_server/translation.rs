@@ -1,6 +1,7 @@
 //! Turns the settings of Redis into flags of `serve`.
 
 mod network;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -114,6 +115,7 @@ pub(super) fn flags_of(
         it.persistence(),
         it.dump(),
         it.disabled_commands(),
+        it.users(),
         it.defaults(),
     ];
     results.into_iter().filter_map(Result::err).for_each(|error| it.problems.refuse(&error));
@@ -425,7 +427,8 @@ impl<'a> Translator<'a> {
     /// Opens the port of Redis without a password, but not the others that the image has.
     fn allow_empty_password(&mut self) {
         let is_set = |flag| self.flags.contains_key(flag) || self.surroundings.has(flag);
-        if ["insecure", "requirepass", "password-file", "acl-file"].into_iter().any(is_set) {
+        let logins = ["insecure", "requirepass", "password-file", "acl-file", "user-lines"];
+        if logins.into_iter().any(is_set) {
             return;
         }
         self.set("insecure", "true");

@@ -9,6 +9,7 @@ use super::table::Value;
 use crate::format::escaped;
 use crate::log::REDIS_LEVELS;
 use ringhold_request::number::parse_memory;
+use ringhold_types::limits::DATABASES;
 
 impl Directive {
     /// Returns the values, also those that share a quoted argument.
@@ -76,6 +77,14 @@ pub(super) fn converted(directive: &Directive, value: Value) -> anyhow::Result<O
         Value::Replicas => Some(directive.number::<u8>()?)
             .filter(|it| *it > 0)
             .map(|it| it.saturating_add(1).to_string()),
+        Value::Databases => match directive.number()? {
+            count @ 1..=DATABASES => Some(count.to_string()),
+            _ => {
+                let why = "a node has at most 16: set 16 if no client selects a database above 15, \
+                           and otherwise bind users to namespaces";
+                return Err(directive.error(why));
+            }
+        },
         Value::No => match &*directive.text()? {
             "no" => Some("true".to_owned()),
             "yes" => None,

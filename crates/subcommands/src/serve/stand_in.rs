@@ -8,7 +8,9 @@ use anyhow::{anyhow, ensure};
 use clap::Args;
 use ringhold::settings::{MEMORY_MIN, MemorySource, Settings};
 use ringhold::{ClusterError, Node, StartError};
-use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_node::auth::ChannelDefault;
+use ringhold_node::auth::file::AclFile;
+use ringhold_types::limits::{DATABASES, VALUE_LEN_CEILING};
 use ringhold_types::size::ByteSize;
 use tracing::warn;
 
@@ -55,6 +57,15 @@ pub(super) struct StandInArgs {
     /// The initial values of settings of CONFIG SET
     #[arg(long, hide = true, value_name = "NAME=VALUE", value_delimiter = ',')]
     presets: Vec<String>,
+    #[arg(long, hide = true, value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=DATABASES.into()))]
+    database_count: Option<u16>,
+    /// Give each new user all channels
+    #[arg(long, hide = true, value_name = "true|false")]
+    all_channels: Option<bool>,
+    /// The `user` lines of redis.conf
+    #[arg(long, hide = true, value_name = "LINES")]
+    user_lines: Option<String>,
     /// The permissions of Unix sockets, in decimal
     #[arg(long, hide = true, value_name = "MODE")]
     socket_mode: Option<u32>,
@@ -69,11 +80,13 @@ pub(super) struct PidFile(PathBuf);
 
 impl StandInArgs {
     pub(super) fn apply(&self, config: &mut Settings) -> anyhow::Result<()> {
+        self.apply_users(config)?;
         let fallback = self.fallback_password.as_ref().filter(|_| !config.has_passwords());
         if let Some(password) = self.requirepass.as_ref().or(fallback) {
             config.set_password(password.as_encoded_bytes());
         }
         config.saves_writes = self.save_writes == Some(true);
+        config.redis.database_count = self.database_count;
         config.redis.socket_mode = self.socket_mode;
         config.redis.has_no_peer_port = self.no_peer_port == Some(true);
         self.clamp_sizes(config);
@@ -81,6 +94,21 @@ impl StandInArgs {
             let (name, value) = preset.split_once('=').unwrap_or((preset, ""));
             config.redis.add(name, value).map_err(|why| anyhow!("{name}: {why}"))
         })
+    }
+
+    fn apply_users(&self, config: &mut Settings) -> anyhow::Result<()> {
+        if self.all_channels == Some(true) {
+            config.redis.channel_default = ChannelDefault::All;
+        }
+        if let Some(lines) = &self.user_lines {
+            ensure!(
+                config.acl_file.is_none(),
+                "both `user` lines and an ACL file are set: keep one"
+            );
+            let users = AclFile::parse(lines, config.redis.channel_default);
+            config.redis.users = Some(users.map_err(|why| anyhow!("`user` {why}"))?);
+        }
+        Ok(())
     }
 
     fn clamp_sizes(&self, config: &mut Settings) {

@@ -4,9 +4,6 @@ use ringhold_wire::rdb::{Encoded, Kind, Part, RdbError};
 
 use super::key_sets::hash_of;
 
-/// Ringhold shortens a TTL of decades, so all deadlines this far away count as equal.
-const FAR_MS: i64 = 10 * 365 * 86_400_000;
-
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Digest {
     pub(super) kind: Kind,
@@ -14,11 +11,6 @@ pub(super) struct Digest {
     pub(super) sum: u64,
     /// The number of parts that have not expired.
     pub(super) count: u64,
-}
-
-/// Returns a deadline as it is compared.
-pub(super) fn comparable(deadline_ms: i64, now_ms: i64) -> i64 {
-    deadline_ms.min(now_ms.saturating_add(FAR_MS))
 }
 
 impl Digest {
@@ -38,8 +30,7 @@ impl Digest {
                     let position = (digest.kind == Kind::List).then_some(digest.count);
                     // Adding zero turns a negative zero into a positive one.
                     let score = (it.score + 0.0).to_bits();
-                    let deadline = it.deadline_ms.map(|ms| comparable(ms, now_ms));
-                    hash_of((position, it.name, it.value, score, deadline))
+                    hash_of((position, it.name, it.value, score, it.deadline_ms))
                 }
                 Part::Entry(id, fields) => hash_of((id.ms, id.seq, fields)),
                 Part::Header(it) => hash_of((it.last_id.ms, it.last_id.seq)),

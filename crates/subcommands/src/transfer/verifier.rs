@@ -7,7 +7,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_wire::rdb::file::Entry;
 
 use super::connection::{Reply, encoded};
-use super::digest::{Digest, comparable};
+use super::digest::Digest;
 use super::key_sets::KeySet;
 use super::pacer::now;
 use super::report::Skip;
@@ -149,9 +149,7 @@ impl Original {
             copy => copy?,
         };
         let other = Digest::of(value, soon_ms)?;
-        let deadlines =
-            [self.deadline_ms, deadline_ms].map(|it| it.map(|ms| comparable(ms, now_ms)));
-        match deadlines {
+        match [self.deadline_ms, deadline_ms] {
             _ if digest.kind != other.kind => Err(Skip::Differs("another type in Ringhold")),
             _ if digest != other => Err(Skip::Differs("another value in Ringhold")),
             [None, None] => Ok(()),

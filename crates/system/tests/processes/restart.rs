@@ -130,3 +130,15 @@ fn flushall_succeeds_while_slots_move() {
         }
     });
 }
+
+#[test]
+fn loaded_script_outlasts_a_restart_of_each_node() {
+    let mut nodes = ringhold_testkit::Cluster::of_three().bootstrapped(&[]);
+    let digest = nodes[0].command("SCRIPT LOAD \"return 7\"");
+    for node in &mut nodes {
+        node.restart();
+        node.await_ready();
+        node.await_problems(&[]);
+    }
+    assert_eq!(nodes[0].command(&format!("EVALSHA {} 0", digest.as_str().unwrap())), 7);
+}

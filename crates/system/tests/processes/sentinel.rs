@@ -40,17 +40,27 @@ fn clients_are_sent_to_the_next_primary_on_a_stop_and_on_a_kill() {
         });
         // A node that stops tells its own subscribers too.
         let mut subscriber = Client::connect(&nodes[usize::from(!is_planned)].resp);
-        subscriber.request(if is_planned { "SUBSCRIBE +switch-master" } else { "PSUBSCRIBE *" });
+        subscriber.request(if is_planned {
+            "SUBSCRIBE +switch-master +slave"
+        } else {
+            "PSUBSCRIBE *"
+        });
         if is_planned {
             drop(nodes[0].stop());
         } else {
             nodes[0].kill();
         }
         let start = format!("mymaster {} ", nodes[0].resp.replace(':', " "));
+        if !is_planned {
+            let failure = format!("master {start}#quorum 2/2");
+            eventually("the failure", || subscriber.line() == failure);
+        }
         let new = eventually("a switch", || {
             subscriber.line().strip_prefix(&start).map(|it| it.replace(' ', ":"))
         });
         assert!(nodes[1..].iter().any(|it| it.resp == new), "{new}");
+        let demotion = format!("slave {} ", nodes[0].resp);
+        eventually("the former primary as a replica", || subscriber.line().starts_with(&demotion));
         if is_planned {
             nodes[0].respawn();
             nodes[0].await_banner().unwrap();

@@ -30,8 +30,8 @@ pub use lookup::find;
 use shorthand::*;
 use stream_rows::{READ_GROUP_STREAMS, READ_STREAMS, XGROUP, XINFO};
 use subcommands::{
-    ACL, CLIENT, CLUSTER, COMMAND, COMMANDLOG, CONFIG, HOTKEYS, IMPORT, LATENCY, MEMORY, OBJECT,
-    PUBSUB, SCRIPT, SENTINEL, SLOWLOG,
+    ACL, CLIENT, CLUSTER, COMMAND, COMMANDLOG, CONFIG, HOTKEYS, IMPORT, LATENCY, MEMORY, MODULE,
+    OBJECT, PUBSUB, SCRIPT, SENTINEL, SLOWLOG,
 };
 
 /// The positions of a command's keys among its arguments, and how the keys are accessed.

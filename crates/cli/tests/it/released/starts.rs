@@ -13,6 +13,10 @@ use ringhold_testkit::{
 
 use super::recorded;
 
+/// The upgrade steps of the changelog that these command lines and files need.
+const UPGRADE_STEPS: [(&str, &str); 2] =
+    [("databases 32", "databases 16"), ("databases 64", "databases 16")];
+
 /// A running node with one client.
 struct Session {
     _process: Process,
@@ -64,15 +68,20 @@ impl Session {
     }
 }
 
+fn upgraded(path: &Path) -> String {
+    let text = fs::read_to_string(path).unwrap();
+    UPGRADE_STEPS.iter().fold(text, |text, (old, new)| text.replace(old, new))
+}
+
 fn check(script: &Path) {
     if std::env::var_os("RINGHOLD_RECORD_TO").is_some_and(|it| !script.starts_with(it)) {
         return;
     }
-    let text = fs::read_to_string(script).unwrap();
+    let text = upgraded(script);
     for case in text.split("\n$ ").skip(1) {
         let folder = Folder::default();
         for file in fs::read_dir(script.with_file_name("")).unwrap().map(Result::unwrap) {
-            fs::copy(file.path(), folder.join(file.file_name())).unwrap();
+            fs::write(folder.join(file.file_name()), upgraded(&file.path())).unwrap();
         }
         let case = case.replace("\\\n", "");
         let mut lines = case.lines().filter(|it| !it.is_empty() && !it.starts_with('#'));

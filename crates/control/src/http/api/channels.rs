@@ -18,7 +18,7 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::commands::session_ended;
+use super::commands::execution::session_ended;
 use super::events::{event_stream, keep_alive_interval};
 use crate::admin::problem::Problem;
 use crate::http::access::principal;

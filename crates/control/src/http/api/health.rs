@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
@@ -19,6 +20,9 @@ use ringhold_client::bodies::SafeToStop;
 
 /// Interval between readiness checks while the node is starting.
 const STARTUP_POLL_PERIOD: Duration = Duration::from_millis(100);
+/// The most failed nodes that a response names, so that its head stays small.
+const FAILED_NAMES_MAX: usize = 32;
+const NAME_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// Returns the encoded values of a query parameter. A health check accepts any query, so the router
 /// does not parse it.
@@ -93,6 +97,7 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
     }
     let name =
         values_of(parts, "primary").next().map(|it| percent_decode_str(it).decode_utf8_lossy());
+    let is_for_primary = name.is_some();
     let namespace = name.and_then(|name| node.namespaces.id_of(&name));
     if namespace
         .and_then(|id| view.map.is_whole(id).then(|| Slot::home_of(id)))
@@ -113,7 +118,25 @@ pub(crate) async fn ready(call: Call<'_>) -> Result<Reply, Problem> {
             degradation_report(state, &view.map),
         );
     }
-    Ok(text_reply("text/plain", text))
+    let mut reply = text_reply("text/plain", text);
+    if is_for_primary && let Ok(names) = HeaderValue::from_str(&failed_nodes(state, &view.map)) {
+        reply.headers_mut().insert("ringhold-failed", names);
+    }
+    Ok(reply)
+}
+
+/// Lists the nodes that are dead or have been failed over, percent-encoded and with commas. They
+/// cannot take themselves out of a load balancer.
+fn failed_nodes(state: &State, map: &Map) -> String {
+    let failed = map.nodes().filter(|(id, record)| {
+        let member = record.member(*id);
+        !record.is_alive
+            || state.shared.node.process.is_suspect(member) && map.holds_no_slots(member)
+    });
+    let names = failed
+        .take(FAILED_NAMES_MAX)
+        .map(|(_, record)| utf8_percent_encode(record.name.as_str(), NAME_ESCAPES).to_string());
+    Vec::from_iter(names).join(",")
 }
 
 /// Returns whether the clients of the namespace at `home` are better served by another node. Every

@@ -127,6 +127,10 @@ fn health(node: &NodeState, facts: &Facts, out: &mut Families) {
     for (code, is_present) in facts.codes() {
         problems.with(&[("code", code)], is_present);
     }
+    let subjects = out.gauge("health_subject", "1 for each node or namespace with that problem.");
+    for (code, subject) in facts.subjects() {
+        subjects.with(&[("code", code), ("subject", &subject)], true);
+    }
     let round_trips = out.gauge("peer_round_trip_seconds", "Shortest recent round trip to a peer.");
     for (peer, round_trip) in facts.round_trips(&node.name) {
         round_trips.with(&[("peer", peer)], round_trip.as_secs_f64());

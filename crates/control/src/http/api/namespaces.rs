@@ -6,7 +6,6 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::imports::Step;
 use ringhold_node::namespaces::drop_from;
 use ringhold_types::id::NamespaceId;
-use ringhold_wire::http::path::decode_name;
 
 use crate::admin::namespace_settings::{Omitted, change};
 use crate::admin::namespaces::{namespace_body, namespace_problem, settings_body};
@@ -27,7 +26,7 @@ pub(crate) async fn namespaces(call: Call<'_>) -> Result<Reply, Problem> {
 /// Returns a namespace's settings and usage.
 pub(crate) async fn namespace(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, name, .. } = call;
-    let namespace = state.shared.node.namespaces.get(&decode_name(name));
+    let namespace = state.shared.node.namespaces.get(&state.namespace_name(name));
     let namespace = namespace.ok_or_else(Problem::no_such_namespace)?;
     Ok(json_reply(&namespace_body(state, &namespace).await))
 }
@@ -37,7 +36,7 @@ pub(crate) async fn change_namespace(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, parts, name, body, .. } = call;
     let omitted = if parts.method == Method::PUT { Omitted::Reset } else { Omitted::Keep };
     let body = state.json_body(parts, body, SETTINGS_LEN_MAX).await?;
-    let changed = change(state, &decode_name(name), &body.bytes, omitted).await?;
+    let changed = change(state, &state.namespace_name(name), &body.bytes, omitted).await?;
     let mut reply = json_reply(&changed.namespace);
     if changed.is_new {
         *reply.status_mut() = StatusCode::CREATED;
@@ -48,7 +47,7 @@ pub(crate) async fn change_namespace(call: Call<'_>) -> Result<Reply, Problem> {
 /// Deletes a namespace and all its keys.
 pub(crate) async fn delete_namespace(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, name, .. } = call;
-    let name = &decode_name(name);
+    let name = &state.namespace_name(name);
     let id = state.shared.node.namespaces.check_delete(name).map_err(namespace_problem)?;
     let is_gone = |map: &Map| map.namespaces().all(|(known, _)| known != id);
     state.propose(&Command::DropNamespace { namespace: id }, is_gone).await?;

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::admin::problem::Problem;
 use crate::http::routes::{Call, Reply, text_reply};
 use crate::http::table;
-use crate::http::table::{Body, Kind, Location, Parameter, Route};
+use crate::http::table::{Body, Class, Kind, Location, Parameter, Route};
 use crate::persistence::backup::Manifest;
 use ringhold_client::bodies;
 
@@ -53,8 +53,15 @@ fn operation(route: &Route) -> Value {
     }
     for status in [400, 401, 403, 408, 429].iter().chain(route.problems) {
         let schema = json!({ "$ref": "#/components/schemas/Problem" });
-        let content = json!({ "application/problem+json": { "schema": schema } });
-        let response = json!({ "description": "an error, as problem details", "content": content });
+        let response = match route.class == Class::Upstash {
+            true => {
+                json!({ "description": "an error", "content": content(Body::Json("UpstashResult")) })
+            }
+            false => json!({
+                "description": "an error, as problem details",
+                "content": { "application/problem+json": { "schema": schema } },
+            }),
+        };
         responses.entry(status.to_string()).or_insert(response);
     }
     let mut operation = json!({
@@ -122,6 +129,7 @@ fn request_schemas() -> Map<String, Value> {
     generator.subschema_for::<super::balancer::BalancerChange>();
     generator.subschema_for::<super::batch::Batch>();
     generator.subschema_for::<super::commands::Body>();
+    generator.subschema_for::<super::commands::encoded::CommandList>();
     generator.subschema_for::<crate::admin::namespace_settings::SettingsBody>();
     generator.subschema_for::<crate::admin::settings::ClusterChange>();
     generator.subschema_for::<Manifest>();
@@ -161,6 +169,7 @@ fn response_schemas() -> Map<String, Value> {
     generator.subschema_for::<bodies::Sizing>();
     generator.subschema_for::<bodies::SlowLog>();
     generator.subschema_for::<bodies::Stopping>();
+    generator.subschema_for::<super::upstash::Outcomes>();
     generator.take_definitions(true)
 }
 

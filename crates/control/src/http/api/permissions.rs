@@ -22,7 +22,7 @@ pub(crate) async fn permissions(call: Call<'_>) -> Result<Reply, Problem> {
     }
     let mut usable = node.namespaces.all();
     usable.retain(|it| user.may_use(it.id));
-    let wanted = query.text("ns");
+    let wanted = query.text("ns").map(|name| node.namespaces.unaliased(name));
     let chosen = usable.iter().find(|it| wanted.is_none_or(|name| it.name == name));
     if wanted.is_some() && chosen.is_none() {
         let detail = "the namespace does not exist, or the user has no access to it: omit ns \

@@ -21,9 +21,10 @@ use tokio::time::{sleep, timeout};
 use super::{is_fill_lease, mark_ignored};
 use crate::admin::problem::Problem;
 use crate::http::access::principal;
+use crate::http::api::upstash::restate_problem;
 use crate::http::routes::{Call, Reply, State};
 use crate::http::server::long_uri;
-use crate::http::table::Handler;
+use crate::http::table::{Class, Handler, class_of};
 
 /// A repeated request polls this often for the response of the first, at intervals that double.
 const POLL_COUNT: u32 = 8;
@@ -81,12 +82,15 @@ pub(crate) async fn run_once(
         return Ok(reply);
     }
     let mut write = pin!(write);
-    let reply = loop {
+    let mut reply = loop {
         match timeout(RETENTION / 3, &mut write).await {
             Ok(outcome) => break state.render(outcome),
             Err(_) => drop(exchange(state, tag, Some(CLAIMED)).await),
         }
     };
+    if class_of(parts) == Class::Upstash {
+        restate_problem(&mut reply);
+    }
     let record = match has_no_effect(parts, &reply) {
         true => RELEASED.to_vec(),
         false => encode(&reply, state.shared.node.geometry.value_len_max).unwrap_or_default(),

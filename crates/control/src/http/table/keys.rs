@@ -24,7 +24,7 @@ const IF_NONE_MATCH: Parameter = field(
     "If-None-Match",
     "proceed only if the entry has none of these versions, or with * if it is missing",
 );
-const IDEMPOTENCY: Parameter = field(
+pub(super) const IDEMPOTENCY: Parameter = field(
     "Idempotency-Key",
     "a unique text: for 60 s, a repeated write has no effect and gets the first response",
 );

@@ -10,15 +10,15 @@ const NAMES_MAX: usize = 3;
 /// A problem that the cluster has.
 pub(super) struct Finding {
     pub(super) summary: String,
-    /// The affected node or namespace, if there is exactly one.
-    pub(super) subject: Option<String>,
+    /// The affected nodes or namespaces.
+    pub(super) subjects: Vec<String>,
     /// Advice that fits better than that of the rule.
     pub(super) remedy: Option<String>,
 }
 
 impl<T: Into<String>> From<T> for Finding {
     fn from(summary: T) -> Self {
-        Self { summary: summary.into(), subject: None, remedy: None }
+        Self { summary: summary.into(), subjects: Vec::new(), remedy: None }
     }
 }
 
@@ -39,8 +39,7 @@ pub(super) fn subjects_are(kind: &str, names: &[String], state: &str) -> Option<
         }
         (last, others) => format!("{kind}s {} and {last} are {state}.", others.join(", ")),
     };
-    let subject = names.first().filter(|_| names.len() == 1).cloned();
-    Some(Finding { subject, ..summary.into() })
+    Some(Finding { subjects: names.to_vec(), ..summary.into() })
 }
 
 /// Names what is full. It need not be the node that refuses, because a write needs all replicas.
@@ -92,4 +91,12 @@ pub(super) fn slow_links(facts: &Facts) -> Option<Finding> {
     let longest = round_trips.filter(|it| names.contains(it.0)).map(|it| it.1.as_millis()).max();
     let figure = longest.filter(|it| *it > 0).map(|it| format!(", with round trips of {it} ms"));
     nodes_are(&names, &format!("at the end of a slow link{}", figure.unwrap_or_default()))
+}
+
+/// Names a node only while clients wait. Its peers see the delays, and any node may have the waits.
+pub(super) fn erratic_nodes(facts: &Facts) -> Option<Finding> {
+    let are_clients_waiting =
+        facts.conditions.values().any(|node| node.has_slow_replication || node.has_slow_requests);
+    let state = "often slow to reply, and requests wait for that";
+    nodes_are(&facts.all(|node| &node.erratic_peers), state).filter(|_| are_clients_waiting)
 }

@@ -6,7 +6,7 @@ use ringhold_types::slot::SLOTS;
 
 use super::Facts;
 use super::findings::{
-    Finding, data_lost, nodes_are, out_of_memory, slow_links, some, subjects_are,
+    Finding, data_lost, erratic_nodes, nodes_are, out_of_memory, slow_links, some, subjects_are,
 };
 use ringhold_client::bodies::HealthStatus as Status;
 use ringhold_server::status::DiskProblem;
@@ -326,6 +326,15 @@ pub(super) const RULES: &[Rule] = &[
         detect: slow_links,
         remedy: "Check the network for delay, packet loss and a wrong MTU. Until then, `ringhold \
                  node drain NAME` keeps writes from waiting for the node.",
+    },
+    Rule {
+        code: "erratic-nodes",
+        status: Status::Warning,
+        alert: Some(("NodeErratic", 2)),
+        meaning: "Requests are slow, and a node keeps replying over 25 ms later than it can.",
+        detect: erratic_nodes,
+        remedy: "Check NAME for a CPU limit, a busy neighbor, swapping and packet loss. Until \
+                 then, `ringhold node drain NAME` keeps writes from waiting for it.",
     },
     Rule {
         code: "failover-backoff",

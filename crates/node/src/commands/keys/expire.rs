@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::{Deadlines, Lifetime};
 use ringhold_types::time::UnixTime;
@@ -18,7 +17,7 @@ use crate::commands::{Call, CommandResult};
 /// `TTL key`
 pub(crate) fn ttl(call: &mut Call<'_, '_>) -> CommandResult {
     // Redis rounds to the nearest second.
-    reply_with_deadline(call, |deadline, clock| (remaining(deadline, clock) + 500) / 1000)
+    reply_with_deadline(call, |deadline, clock| seconds(remaining(deadline, clock)))
 }
 
 /// `PTTL key`
@@ -29,13 +28,18 @@ pub(crate) fn pttl(call: &mut Call<'_, '_>) -> CommandResult {
 /// `EXPIRETIME key`
 pub(crate) fn expiretime(call: &mut Call<'_, '_>) -> CommandResult {
     let wall = call.wall_time();
-    reply_with_deadline(call, |deadline, clock| (wall.to_unix(deadline, clock) + 500) / 1000)
+    reply_with_deadline(call, |deadline, clock| seconds(wall.to_unix(deadline, clock)))
 }
 
 /// `PEXPIRETIME key`
 pub(crate) fn pexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
     let wall = call.wall_time();
     reply_with_deadline(call, |deadline, clock| wall.to_unix(deadline, clock))
+}
+
+/// Rounds milliseconds to the nearest second.
+fn seconds(millis: i64) -> i64 {
+    millis.saturating_add(500) / 1000
 }
 
 /// Returns the milliseconds from `clock` until `deadline`.
@@ -151,7 +155,7 @@ fn set_deadline(call: &mut Call<'_, '_>, command: &str, unit: Unit, base: Base) 
     deadline_at(call.now.unix()).ok_or_else(invalid)?;
     update_deadline(call, |deadlines, clock| {
         let deadline = deadline_at(clock).unwrap_or(i64::MAX);
-        let until = u64::try_from(deadline).unwrap_or(0).min(DEADLINE_MAX_MILLIS);
+        let until = u64::try_from(deadline).unwrap_or(0);
         if !condition.allows(deadlines.hard, deadline) {
             Decision::Keep
         } else if deadline <= millis(clock) {

@@ -109,10 +109,19 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
     let target = targets.get(&*name).copied().ok_or(Failure::text(
         "ERR No such master with that name: add it with CONFIG SET sentinel-names",
     ));
-    let service = |name: &str, server, reply: &mut Encoder<'_>| {
+    let process = &call.node.process;
+    let service = |name: &str, server: Server<'_>, reply: &mut Encoder<'_>| {
+        let flags = if !is_current {
+            "s_down,master"
+        } else if process.is_suspect(server.member) {
+            // Without this flag, node-redis dials the address until it answers.
+            "master,disconnected"
+        } else {
+            "master"
+        };
         let fields = [
             ("name", name),
-            ("flags", if is_current { "master" } else { "s_down,master" }),
+            ("flags", flags),
             ("role-reported", "master"),
             ("num-slaves", &replicas.len().to_string()),
             ("num-other-sentinels", &(sentinel_count - 1).to_string()),

@@ -516,6 +516,17 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "bgsave", arity: -1, group: Group::Server, since: "1.0.0", flags: ADMIN,
         syntax: "[SCHEDULE]", summary: "Starts a backup of the cluster.",
     }
+    Shutdown => shutdown::shutdown {
+        name: "shutdown", arity: -1, group: Group::Server, since: "1.0.0",
+        flags: ADMIN.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY),
+        traits: Traits::NOT_QUEUED.and(Traits::IGNORES_PAUSE),
+        syntax: "[NOSAVE | SAVE] [NOW] [FORCE]",
+        summary: "Stops this node, which first hands over or saves its entries.",
+    }
+    Module => server::module {
+        name: "module", arity: -2, group: Group::Server, since: "4.0.0", subcommands: MODULE,
+        summary: "Subcommands about modules, of which there are none.",
+    }
     LastSave => save::lastsave {
         name: "lastsave", arity: 1, group: Group::Server, since: "1.0.0",
         flags: LSF.and(DANGER).and(Flags::ADMIN_CATEGORY), tips: VOLATILE,

@@ -203,6 +203,18 @@ pub(super) const OBJECT: &[Command] = subcommands! {
     }
 };
 
+pub(super) const MODULE: &[Command] = subcommands! {
+    Module in Server:
+    {
+        name: "module|help", arity: 2, since: "5.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "module|list", arity: 2, since: "4.0.0", flags: ADMIN, tips: UNORDERED,
+        summary: "Returns an empty list.",
+    }
+};
+
 pub(super) const MEMORY: &[Command] = subcommands! {
     Memory in Server:
     {
@@ -417,9 +429,9 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         summary: "Internal: returns each node's per-slot load in the peer encoding.",
     }
     {
-        name: "cluster|move-page", arity: 5, since: "8.2.0", flags: ADMIN.and(WM),
+        name: "cluster|move-page", arity: -5, since: "8.2.0", flags: ADMIN.and(WM),
         traits: Traits::INTERNAL,
-        syntax: "slot phase changes",
+        syntax: "slot phase changes [namespace watches]",
         summary: "Internal: stores entries that move to a slot.",
     }
     {

@@ -51,7 +51,7 @@ pub(crate) struct Topology<'a> {
     pub(super) sentinels: Vec<Server<'a>>,
     /// The number of sentinels, which clients compare with a minimum. It includes this node, and
     /// members whose port is unknown.
-    pub(super) sentinel_count: usize,
+    pub(crate) sentinel_count: usize,
     map: &'a Map,
     serving: BTreeSet<Member>,
 }
