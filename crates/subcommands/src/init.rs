@@ -27,6 +27,7 @@ use ringhold_host::text::read_text;
 
 /// The place of a node's files, unless another is chosen. The Debian package uses it too.
 pub(crate) const CONFIG_DIR: &str = "/etc/ringhold";
+const DATA_DIR: &str = "/var/lib/ringhold";
 pub(crate) const CONFIG_FILE: &str = "ringhold.toml";
 pub(crate) const ADMIN: &str = "admin";
 pub(crate) const ADMIN_PASSWORD_FILE: &str = "admin.password";
@@ -57,7 +58,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "DIRECTORY", default_value = CONFIG_DIR, value_parser = absolute)]
     config_dir: String,
     /// Directory on each host for its metadata, snapshot and backups
-    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/ringhold")]
+    #[arg(long, value_name = "DIRECTORY", default_value = DATA_DIR)]
     #[arg(value_parser = absolute)]
     data_dir: String,
 }

@@ -22,7 +22,7 @@ fn init_protects_its_secrets_and_overwrites_nothing() {
     let path = |name: &str| folder.arg(&format!("ringhold-cluster/{name}"));
     let read = |name: &str| fs::read_to_string(path(name)).unwrap();
     let mode = |name: &str| fs::metadata(path(name)).unwrap().permissions().mode() & 0o777;
-    let (code, text) = run(&folder, "init 10.0.0.1 Cache-2.example fd00::3 --for data", &[]);
+    let (code, text) = run(&folder, "init 10.0.0.1 LocalHost fd00::3 --for data", &[]);
     assert!(code == Some(0) && text.contains(" [fd00::3]:ringhold-files"), "{text}");
     assert!(!text.contains(read("admin.password").trim()), "{text}");
     assert_eq!(
@@ -42,10 +42,10 @@ fn init_protects_its_secrets_and_overwrites_nothing() {
     assert!(!fs::exists(path("10.0.0.4")).unwrap());
     assert_eq!(run(&folder, "init --add 10.0.0.4", &[]).0, Some(0));
     assert_eq!([read("cluster.secret"), read("10.0.0.4/cluster.secret")], [secret.as_str(); 2]);
-    for (host, is_founder) in [("cache-2.example", true), ("fd00__3", true), ("10.0.0.4", false)] {
+    for (host, is_founder) in [("localhost", true), ("fd00__3", true), ("10.0.0.4", false)] {
         let file = config_of(&folder, host);
         assert_eq!(file.bootstrap_expect, is_founder.then_some(3), "{host}");
-        let seeds = ["10.0.0.1:7381", "cache-2.example:7381", "[fd00::3]:7381"];
+        let seeds = ["10.0.0.1:7381", "localhost:7381", "[fd00::3]:7381"];
         assert_eq!(file.join.unwrap()[..3], seeds);
         assert_eq!(file.maxmemory_policy.as_deref(), Some("noeviction"));
     }
@@ -58,36 +58,40 @@ fn config_of(folder: &Folder, host: &str) -> ConfigFile {
 #[test]
 fn only_a_new_cluster_is_told_to_set_a_password() {
     let folder = Folder::default();
-    assert!(run(&folder, "init a --for data", &[]).1.contains("ringhold user set app"));
-    let (code, text) = run(&folder, "init --add b", &[]);
+    assert!(run(&folder, "init 10.0.0.1 --for data", &[]).1.contains("ringhold user set app"));
+    let (code, text) = run(&folder, "init --add 10.0.0.2", &[]);
     assert!(code == Some(0) && text.contains("ringhold status"), "{text}");
     assert!(!text.contains("user set"), "{text}");
 }
 
 #[test]
 fn first_host_of_a_grown_cluster_does_not_bootstrap_alone() {
-    for lines in [&["init --add b c", "", "init --add a"][..], &["", "init --add a b c"]] {
+    for lines in [
+        &["init --add 10.0.0.2 10.0.0.3", "", "init --add 10.0.0.1"][..],
+        &["", "init --add 10.0.0.1 10.0.0.2 10.0.0.3"],
+    ] {
         let folder = Folder::default();
-        for line in ["init a --for data"].iter().chain(lines) {
+        for line in ["init 10.0.0.1 --for data"].iter().chain(lines) {
             if line.is_empty() {
-                fs::remove_dir_all(folder.join("ringhold-cluster/a")).unwrap();
+                fs::remove_dir_all(folder.join("ringhold-cluster/10.0.0.1")).unwrap();
             } else {
                 assert_eq!(run(&folder, line, &[]).0, Some(0), "{line}");
             }
         }
-        let file = config_of(&folder, "a");
+        let file = config_of(&folder, "10.0.0.1");
         assert_eq!(file.bootstrap_expect, Some(3), "{lines:?}");
-        assert_eq!(file.join.unwrap(), ["a:7381", "b:7381", "c:7381"]);
+        assert_eq!(file.join.unwrap(), ["10.0.0.1:7381", "10.0.0.2:7381", "10.0.0.3:7381"]);
     }
 }
 
 #[test]
 fn added_host_takes_the_administrators_password_as_text() {
     let folder = Folder::default();
-    run(&folder, "init a --for cache", &[]);
+    run(&folder, "init 10.0.0.1 --for cache", &[]);
     let password = folder.write("ringhold-cluster/admin.password", "# new\none nopass three\n");
-    assert_eq!(run(&folder, "init --add b", &[]).0, Some(0));
-    let node = Server::start("b", &["--acl-file", &folder.arg("ringhold-cluster/b/users.acl")]);
+    assert_eq!(run(&folder, "init --add 10.0.0.2", &[]).0, Some(0));
+    let node =
+        Server::start("b", &["--acl-file", &folder.arg("ringhold-cluster/10.0.0.2/users.acl")]);
     let log_in = || {
         ringhold(&node, &["keys", "--user=admin", "--password-file", password.to_str().unwrap()])
     };
@@ -95,22 +99,44 @@ fn added_host_takes_the_administrators_password_as_text() {
     fs::write(&password, "one").unwrap();
     assert!(log_in().1.contains("Unauthorized"));
     fs::write(&password, "\n").unwrap();
-    assert!(run(&folder, "init --add c", &[]).1.contains("admin.password is empty"));
+    assert!(run(&folder, "init --add 10.0.0.3", &[]).1.contains("admin.password is empty"));
 }
 
 #[test]
 fn added_host_gets_the_protections_of_the_others() {
     let folder = Folder::default();
-    run(&folder, "init a b --for cache", &[]);
-    let path = folder.join("ringhold-cluster/b/ringhold.toml");
+    run(&folder, "init 10.0.0.1 10.0.0.2 --for cache", &[]);
+    let path = folder.join("ringhold-cluster/10.0.0.2/ringhold.toml");
     let text = fs::read_to_string(&path).unwrap().replace("allkeys-lfu", "noeviction");
     fs::write(path, text + "disable-command = ['flushall']\ninsecure = true\nweight = 2.0")
         .unwrap();
-    assert_eq!(run(&folder, "init --add c", &[]).0, Some(0));
-    let file = config_of(&folder, "c");
+    assert_eq!(run(&folder, "init --add 10.0.0.3", &[]).0, Some(0));
+    let file = config_of(&folder, "10.0.0.3");
     assert_eq!(file.maxmemory_policy.unwrap(), "noeviction");
     assert_eq!(file.disable_command.unwrap(), ["flushall"]);
     assert_eq!((file.insecure, file.weight), (None, None));
+}
+
+#[test]
+fn other_directories_get_an_override_of_the_unit() {
+    let steps =
+        |flags: &str| run(&Folder::default(), &format!("init ::1 --for data{flags}"), &[]).1;
+    assert!(!steps("").contains("service.d"));
+    let text = steps(" --config-dir /opt/etc --data-dir /mnt/data");
+    for part in ["--config /opt/etc/ringhold.toml'", "BindPaths=/mnt/data", "daemon-reload"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[test]
+fn certificates_use_the_curve_that_all_clients_list() {
+    let folder = Folder::default();
+    run(&folder, "init 10.0.0.1 --for cache", &[]);
+    for name in ["ca.key", "10.0.0.1/tls.key"] {
+        let key = fs::read_to_string(folder.join(format!("ringhold-cluster/{name}"))).unwrap();
+        // The object identifiers of an elliptic curve key and of P-256, in PKCS #8.
+        assert!(key.contains("ByqGSM49AgEGCCqGSM49AwEH"), "{name}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
 use super::host::Host;
@@ -21,7 +21,7 @@ pub(super) struct Authority(KeyPair);
 impl Authority {
     /// Returns a new authority, and its PEM certificate.
     pub(super) fn create() -> anyhow::Result<(Self, String)> {
-        let authority = Self(KeyPair::generate()?);
+        let authority = Self(new_key()?);
         let certificate = own_params()?.self_signed(&authority.0)?.pem();
         Ok((authority, certificate))
     }
@@ -42,10 +42,15 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &Issuer::new(own_params()?, &self.0))?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
+}
+
+/// A TLS 1.2 client accepts only the curves that it lists, and P-256 is the one that all do.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn own_params() -> anyhow::Result<CertificateParams> {

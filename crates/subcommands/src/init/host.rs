@@ -1,7 +1,7 @@
 //! The address or name of a machine.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -31,6 +31,11 @@ impl Host {
     /// Returns whether it is a name, which its own machine may resolve to a loopback address.
     pub(super) fn is_name(&self) -> bool {
         self.address().is_none()
+    }
+
+    /// Returns whether it resolves here, and only to IPv6 addresses.
+    pub(super) fn has_only_ipv6(&self) -> bool {
+        (&*self.0, 0).to_socket_addrs().is_ok_and(|mut all| all.all(|address| address.is_ipv6()))
     }
 
     /// Returns the name of its folder. A colon would make `scp` take that for another machine.

@@ -6,10 +6,13 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::host::Host;
-use super::{ADMIN, ADMIN_PASSWORD_FILE, AUTHORITY_FILE, CONFIG_FILE, SECRET_FILE};
+use super::{
+    ADMIN, ADMIN_PASSWORD_FILE, AUTHORITY_FILE, CONFIG_DIR, CONFIG_FILE, DATA_DIR, SECRET_FILE,
+};
 
 /// The name under which Sentinel mode serves by default.
 const SENTINEL_SERVICE: &str = "mymaster";
+const UNIT_OVERRIDE: &str = "/etc/systemd/system/ringhold.service.d/directories.conf";
 const HTTP_PORT: u16 = 7380;
 const PEER_PORT: u16 = 7381;
 /// The key and the port of each listener.
@@ -130,6 +133,7 @@ tls-key-file = "{config_dir}/tls.key"
                 target.trim_end_matches('0')
             )
         }));
+        let unit_steps = self.unit_steps();
         format!(
             "Wrote the files to {}. They have the cluster's secrets: keep them safe.
 
@@ -137,7 +141,7 @@ Copy each folder to its host:
 {copies}
 Start each node. With the Debian package:
   sudo install -D -g ringhold -m 640 -t {config_dir} ringhold-files/* && rm -r ringhold-files
-  sudo systemctl enable --now --no-block ringhold
+{unit_steps}  sudo systemctl enable --now --no-block ringhold
 Without it, move the files to {config_dir}, and run as a user who may write to {data_dir}:
   ringhold serve --config {config_dir}/{CONFIG_FILE}
 
@@ -147,6 +151,34 @@ Check the cluster from here:
 ",
             quoted(dir),
             quoted(&dir.join("profiles.toml")),
+        )
+    }
+
+    /// Returns the commands that let the package's unit use other directories than its own.
+    fn unit_steps(&self) -> String {
+        let Self { config_dir, data_dir, .. } = self;
+        let mut steps = String::new();
+        let mut lines = Vec::new();
+        // Unlike `ReadWritePaths`, a bind mount also reaches below /tmp, which the unit hides.
+        if config_dir != CONFIG_DIR {
+            lines.push(format!("BindReadOnlyPaths={config_dir}"));
+            lines.push("ExecStart=".to_owned());
+            lines.push(format!(
+                "'ExecStart=/usr/bin/ringhold serve --config {config_dir}/{CONFIG_FILE}'"
+            ));
+        }
+        if data_dir != DATA_DIR {
+            steps = format!("  sudo install -d -o ringhold -g ringhold -m 700 {data_dir}\n");
+            lines.push(format!("BindPaths={data_dir}"));
+        }
+        if lines.is_empty() {
+            return steps;
+        }
+        // The unit's own setting hides the home directories even from a bind mount.
+        let lines = lines.join(" ");
+        format!(
+            "{steps}  printf '%s\\n' '[Service]' ProtectHome=tmpfs {lines} |\n    \
+             sudo install -D -m 644 /dev/stdin {UNIT_OVERRIDE}\n  sudo systemctl daemon-reload\n"
         )
     }
 
@@ -178,9 +210,14 @@ fn quoted(path: &Path) -> String {
 
 /// A node with a DNS name listens on all addresses, and announces the name.
 fn listeners(host: &Host) -> String {
-    let lines = |(key, port)| match host.is_name() {
-        true => format!("{key} = \"0.0.0.0:{port}\"\nannounce-{key} = \"{}\"\n", host.at(port)),
-        false => format!("{key} = \"{}\"\n", host.at(port)),
+    if !host.is_name() {
+        return LISTENERS.map(|(key, port)| format!("{key} = \"{}\"\n", host.at(port))).concat();
+    }
+    let (any, hint) = match host.has_only_ipv6() {
+        true => ("[::]", ""),
+        false => ("0.0.0.0", "# If the name has only IPv6 addresses, write [::] for 0.0.0.0.\n"),
     };
-    LISTENERS.map(lines).concat()
+    let lines =
+        |(key, port)| format!("{key} = \"{any}:{port}\"\nannounce-{key} = \"{}\"\n", host.at(port));
+    hint.to_owned() + &LISTENERS.map(lines).concat()
 }
