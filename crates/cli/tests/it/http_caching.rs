@@ -45,7 +45,10 @@ fn every_route_evaluates_or_refuses_a_false_precondition() {
                 let line =
                     if path.ends_with(":touch") { format!("{line}?ttl=1h") } else { line.clone() };
                 let (status, _, text) = send(&mut Client::connect(&node.http), &line, field, "");
-                let is_refused = status == 400 && text.contains("unsupported-precondition");
+                // Upstash's protocol has no error codes.
+                let is_upstash = path.starts_with("/v1/upstash");
+                let reason = if is_upstash { "takes no If-" } else { "unsupported-precondition" };
+                let is_refused = status == 400 && text.contains(reason);
                 assert!(
                     is_refused || matches!(status, 304 | 412),
                     "{line} {field}: {status} {text}"

@@ -190,7 +190,7 @@ fn db0_is_the_default_namespace_and_memory_covers_every_database() {
     node.await_ready();
     node.check(&["set", "session:1", "v", "--namespace", "db0"], 0, "");
     assert_eq!(node.command("GET session:1"), "v");
-    node.check(&["ns", "update", "db0", "--default-ttl", "1h"], 0, "");
+    assert!(ringhold(&node, &["ns", "update", "db0", "--default-ttl", "1h"]).1.contains("1h"));
     let namespace = node.json("/v1/ns/db0");
     assert!(namespace["name"] == "default" && namespace["layout"] == "single", "{namespace}");
     assert_eq!(node.json("/v1/ns")["namespaces"].as_array().unwrap().len(), 16);

@@ -1,4 +1,4 @@
-//! Sends the moving entries, client records and watches of this member's slots to their target slots.
+//! Sends the moving entries, client records and watches of this member's slots to their targets.
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::colocation::{Obstacle, Reason, Round};

@@ -52,11 +52,16 @@ pub(super) struct Planner {
 
 /// Whether a round could begin. The pause counts from the first poll that finds so: the last poll
 /// of a round may be long before its end, and rounds without a gap would starve the held commands.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 enum Gap {
-    #[default]
     Closed,
     Since(Instant),
+}
+
+impl Default for Gap {
+    fn default() -> Self {
+        Self::Since(Instant(0))
+    }
 }
 
 impl Gap {

@@ -425,7 +425,7 @@ fn server_commands_match_redis() {
         ("COMMAND GETKEYSANDFLAGS PING", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYSANDFLAGS NOSUCH a", "-ERR Invalid command specified"),
         ("COMMAND GETKEYSANDFLAGS GET", "-ERR Invalid number of arguments specified for command"),
-        ("COMMAND COUNT", ":253"),
+        ("COMMAND COUNT", ":255"),
         (
             "COMMAND INFO role",
             "*1 *10 $4 role :1 *4 +noscript +loading +stale +fast :0 :0 :0 \

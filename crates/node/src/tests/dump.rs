@@ -70,7 +70,7 @@ fn options_decide_the_ttl_and_the_fate_of_an_existing_key() {
         ("0 REPLACE FREQ 1 IDLETIME 1", SYNTAX, ":3"),
         ("0 REPLACE FREQ 255", OK, ":-1"),
         ("7 REPLACE IDLETIME 9", OK, ":7"),
-        ("9223372036854775807 REPLACE", OK, ":1035201227774"),
+        ("9223372036854775807 REPLACE", OK, ":9223370236854775807"),
         ("1800000000009 ABSTTL REPLACE", OK, ":9"),
         ("1800000000000 ABSTTL REPLACE", OK, ":-2"),
     ] {

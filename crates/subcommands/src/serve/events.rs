@@ -12,7 +12,7 @@ use ringhold_node::state::{Shutdown, ShutdownHook};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-/// The number of events that can wait. A `SHUTDOWN` beyond that is dropped, since a worker sends it.
+/// The number of events that can wait. A worker must not wait, so it drops a further `SHUTDOWN`.
 const EVENTS_MAX: usize = 16;
 
 /// Like a signal handler, the hook for `SHUTDOWN` belongs to the process.

@@ -133,7 +133,7 @@ fn flushall_succeeds_while_slots_move() {
 
 #[test]
 fn loaded_script_outlasts_a_restart_of_each_node() {
-    let mut nodes = ringhold_testkit::Cluster::of_three().bootstrapped(&[]);
+    let mut nodes = Cluster::of_three().bootstrapped(&[]);
     let digest = nodes[0].command("SCRIPT LOAD \"return 7\"");
     for node in &mut nodes {
         node.restart();

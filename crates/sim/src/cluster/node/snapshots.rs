@@ -22,16 +22,16 @@ use crate::machine::{Output, Outputs};
 
 /// A write log has a short block for each shard and sync.
 const LOG_BLOCKS_PER_TICK: usize = 100;
-/// A snapshot has a block for each slot with entries. A tick loads one, and one more for this many
-/// bytes of the file, so that a small load can be interrupted and a large one takes about a second.
-const LEN_PER_FURTHER_BLOCK: usize = 1 << 20;
+/// A snapshot has a block for each slot with entries. A tick loads one at first, and one more after
+/// each run of this many ticks. A small load can be interrupted, and a large one takes a second.
+const TICKS_PER_SPEED: usize = 4;
 
 /// The warm restart of one process.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     restart: WarmRestart,
     load: Option<(Load<Cursor<Vec<u8>>>, LoadRequest)>,
-    blocks_per_tick: usize,
+    load_tick_count: usize,
     replay: Option<Replay<Cursor<Vec<u8>>>>,
     spanned: Vec<NamespaceId>,
 }
@@ -41,7 +41,7 @@ impl Snapshots {
         Box::new(Self {
             restart: WarmRestart::new(true),
             load: None,
-            blocks_per_tick: 1,
+            load_tick_count: 0,
             replay: None,
             spanned: Vec::new(),
         })
@@ -73,7 +73,8 @@ impl Node {
         let view = Arc::clone(self.machine.controller().view());
         if let Some((mut load, request)) = snapshots.load.take() {
             let step = |_| load.step(&self.shards, self.worker.node(), now).transpose();
-            match (0..snapshots.blocks_per_tick).find_map(step).transpose() {
+            snapshots.load_tick_count += 1;
+            match (0..=snapshots.load_tick_count / TICKS_PER_SPEED).find_map(step).transpose() {
                 Ok(None) => snapshots.load = Some((load, request)),
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
@@ -129,7 +130,7 @@ impl Node {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {
-            snapshots.blocks_per_tick = 1 + file.len() / LEN_PER_FURTHER_BLOCK;
+            snapshots.load_tick_count = 0;
             let load = Load::begin(Cursor::new(file.clone()), request, map, &self.shards);
             snapshots.load = load.ok().map(|load| (load, request.clone()));
         }

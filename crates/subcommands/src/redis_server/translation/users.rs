@@ -50,8 +50,8 @@ impl Translator<'_> {
         }
     }
 
-    /// Returns whether a `user` line adds nothing to `requirepass`, or to its absence. Such a line is
-    /// dropped, so that the node is protected and configured as it would be without it.
+    /// Returns whether a `user` line adds nothing to `requirepass`, or to its absence. Such a line
+    /// is dropped, so that the node is protected and configured as it would be without it.
     fn is_implied(&self, directive: &Directive) -> bool {
         let mut words = directive.words();
         words.retain(|word| !OPTIONAL_RULES.contains(&word.as_str()));
