@@ -219,6 +219,19 @@ impl Watches {
         }
     }
 
+    /// Like [`Self::note_change`], for a change that a backup applies. In another slot than the
+    /// watched one, that is the copy or the removal of a moving key.
+    pub(crate) fn note_replicated(
+        &mut self,
+        namespace: NamespaceId,
+        at: KeyHash,
+        is_present: bool,
+    ) {
+        if self.rows.get(&(namespace, at.hash)).is_some_and(|row| row.slot == at.slot) {
+            self.note_change(namespace, at.hash, is_present);
+        }
+    }
+
     /// Records that a slot was cleared. Keys that had no entry count as unchanged.
     pub(crate) fn note_clear(&mut self, namespace: NamespaceId, slot: Slot) {
         self.stamp += 1;

@@ -118,6 +118,11 @@ fn watch_outlasts_moves_and_misses_no_change() {
                 }
             }
         }
+        // Some of these share a shard with the home, on a node that is a backup of either slot.
+        let mut of_many = Client::connect(&a.resp);
+        let keys = Vec::from_iter((0..1000).map(|idx| format!("many:{idx}")));
+        a.pipeline(keys.len(), |idx| format!("SET {} v", keys[idx]));
+        assert_eq!(of_many.request(&format!("WATCH {}", keys.join(" "))), "+OK");
         for reached in 0..=journey.len() {
             for (_, key, (changes, _), _) in watchers.iter().filter(|watcher| watcher.3 == reached)
             {
@@ -125,6 +130,8 @@ fn watch_outlasts_moves_and_misses_no_change() {
             }
             journey.get(reached).inspect(|step| step());
         }
+        of_many.request("MULTI");
+        assert!(of_many.request("EXEC").is_array(), "journey {journey_idx}");
         for (mut client, key, &(_, commits), _) in watchers {
             client.request("MULTI");
             client.request(&format!("SET present:{key} committed"));
