@@ -166,6 +166,12 @@ impl NamespaceTable {
 /// The other name of the namespace `default`.
 const DATABASE_0: &str = "db0";
 
+/// Returns `default` for `db0`, unless an earlier release has created a namespace of that name.
+#[must_use]
+pub fn unaliased(name: &str, exists: impl FnOnce(&str) -> bool) -> &str {
+    if name == DATABASE_0 && !exists(name) { "default" } else { name }
+}
+
 /// Returns the database with this name, for a setting that takes no other namespace.
 #[must_use]
 pub fn database_named(name: &str) -> Option<NamespaceId> {
@@ -243,10 +249,10 @@ impl Namespaces {
         database(name).or_else(|| self.get(self.unaliased(name)).map(|namespace| namespace.id))
     }
 
-    /// Returns `default` for `db0`, unless an earlier release has created a namespace of that name.
+    /// Applies [`unaliased`] to the namespaces of this node.
     #[must_use]
     pub fn unaliased<'n>(&self, name: &'n str) -> &'n str {
-        if name == DATABASE_0 && self.get(name).is_none() { "default" } else { name }
+        unaliased(name, |name| self.get(name).is_some())
     }
 
     /// Returns the namespace called `name`.

@@ -18,6 +18,7 @@ use ringhold_control::persistence::AtomicFile;
 use ringhold_control::persistence::backup::{
     self, BackupError, Manifest, Request, Transport, name_of,
 };
+use ringhold_node::namespaces::unaliased;
 use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
@@ -90,6 +91,8 @@ fn write(args: &BackupArgs, out: &mut dyn backup::Destination) -> anyhow::Result
     let cluster: &dyn Transport = &client;
     let mut manifest: Manifest = cluster.json(&Request::Manifest { has_users: args.users })?;
     if let Some(name) = only_namespace(&args.client)? {
+        let name =
+            unaliased(&name, |name| manifest.namespaces.iter().any(|it| name_of(it) == name));
         manifest.namespaces.retain(|it| name_of(it) == name);
     }
     ensure!(!manifest.namespaces.is_empty(), "no such namespace: see `ringhold ns list`");

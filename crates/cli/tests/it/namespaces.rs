@@ -194,10 +194,18 @@ fn db0_is_the_default_namespace_and_memory_covers_every_database() {
     let namespace = node.json("/v1/ns/db0");
     assert!(namespace["name"] == "default" && namespace["layout"] == "single", "{namespace}");
     assert_eq!(node.json("/v1/ns")["namespaces"].as_array().unwrap().len(), 16);
-    node.check(&["ns", "delete", "db0", "--yes"], 1, "cannot be deleted");
+    let refusal = node.run(&["ns", "del", "db0", "--yes"]).stderr;
+    assert!(String::from_utf8(refusal).unwrap().contains("cannot be deleted"));
 
     node.check(&["set", "backlog", &"x".repeat(1000), "--namespace", "db2"], 0, "");
     let report = ringhold(&node, &["memory"]).1;
     assert!(report.starts_with("db2: ") && report.contains("session:1"), "{report}");
     assert!(!ringhold(&node, &["memory", "--namespace", "db0"]).1.contains("backlog"));
+
+    let folder = Folder::default();
+    let file = folder.arg("backup");
+    assert!(ringhold(&node, &["backup", &file, "-n", "db0"]).1.contains("wrote 1 entries"));
+    node.command("FLUSHDB");
+    assert_eq!(ringhold(&node, &["restore", &file, "-n", "db0"]).0, Some(0));
+    assert_eq!(node.command("GET session:1"), "v");
 }

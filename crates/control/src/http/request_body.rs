@@ -26,9 +26,13 @@ impl State {
         let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
             let essence = content_type.to_str().unwrap_or_default().split(';').next();
             // `curl --data` sends the second type by default.
-            ["application/json", "application/x-www-form-urlencoded"]
-                .iter()
-                .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
+            [
+                "application/json",
+                "application/x-www-form-urlencoded",
+                "application/merge-patch+json",
+            ]
+            .iter()
+            .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
         });
         if !is_json {
             return Err(Problem::new(415, "not-json", "send the body as application/json"));

@@ -111,6 +111,12 @@ impl User {
         self.any_selector(permission, |selector| self.check_target(selector, target))
     }
 
+    /// Returns the namespace to which the user is bound, if it exists.
+    #[must_use]
+    pub fn bound_namespace(&self) -> Option<NamespaceId> {
+        self.bound.as_ref()?.id
+    }
+
     /// Returns whether the user has access to any keys of a namespace.
     #[must_use]
     pub fn may_use(&self, namespace: NamespaceId) -> bool {

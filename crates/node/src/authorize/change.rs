@@ -144,7 +144,8 @@ fn changed_user(
 fn check_not_in_file(name: &str, local: &LocalUsers) -> Result<(), Failure> {
     if local.file.as_ref().is_some_and(|file| file.0.contains_key(name)) {
         return Err(Failure::owned(format!(
-            "ERR user {name} is defined in --acl-file: change the file and run ACL LOAD"
+            "ERR user {name} is defined in a file: change --acl-file and run ACL LOAD, or change \
+             redis.conf and restart"
         )));
     }
     Ok(())

@@ -80,7 +80,7 @@ impl Login {
 
     /// Returns the namespace that the user is bound to.
     pub(crate) fn bound(&self) -> Option<NamespaceId> {
-        self.user()?.bound.as_ref()?.id
+        self.user()?.bound_namespace()
     }
 
     /// Returns the command that must precede the current request if it is forwarded.

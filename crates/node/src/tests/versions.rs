@@ -110,7 +110,7 @@ fn deadline_after_2059_is_kept_exactly() {
             ("RENAME a b", OK),
             ("PEXPIRETIME b", ":253402300799999"),
             ("PEXPIREAT b 9223372036854775807", ":1"),
-            ("EXPIRETIME b", ":9223372036854775"),
+            ("EXPIRETIME b", ":9223372036854776"),
             ("PERSIST b", ":1"),
             ("TTL b", ":-1"),
             ("GET b", "$2 wx"),

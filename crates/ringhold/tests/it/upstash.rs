@@ -14,7 +14,8 @@ struct Endpoint {
 impl Endpoint {
     fn start() -> Self {
         let folder = Folder::default();
-        let users = "user default on >secret role=admin\nuser reader on >p role=read-only";
+        let users = "user default on >secret role=admin\nuser reader on >p role=read-only\n\
+                     user shop on >b role=read-write bind=db3";
         let mut settings = named("a", &[]);
         settings.acl_file = Some(folder.write("users.acl", users));
         Self { node: ringhold::Node::start(&settings).expect("the node starts"), _folder: folder }
@@ -59,6 +60,16 @@ fn command_is_an_array_or_a_path() {
     ] {
         endpoint.check(line, "", body, &json!({ "result": result }));
     }
+    endpoint.node.stop();
+}
+
+#[test]
+fn bound_user_gets_its_namespace() {
+    let endpoint = Endpoint::start();
+    let replies = endpoint.send_as("shop:b", "POST /pipeline/", "", r#"[["INCR","a"]]"#);
+    assert_eq!(replies, (200, json!([{ "result": 1 }])));
+    endpoint.check("GET /get/a", "", "", &json!({ "result": null }));
+    endpoint.check_error("secret", "POST /set/a?NX", "", 400, "empty body");
     endpoint.node.stop();
 }
 

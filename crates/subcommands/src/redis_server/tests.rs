@@ -196,7 +196,13 @@ fn empty_password_opens_only_the_port_of_redis() {
         &format!("{image}|redis-server"),
         &["--insecure", "0.0.0.0:6379", "--http=127.0.0.1:7380"],
     );
-    for command in ["serve", "redis-server|--requirepass|p", "redis-server|--join|a:1"] {
+    check(&format!("{image}|redis-server|--user|app|on|>p"), &["--insecure"]);
+    for command in [
+        "serve",
+        "redis-server|--requirepass|p",
+        "redis-server|--user|default|on|>p",
+        "redis-server|--join|a:1",
+    ] {
         check(&format!("{image}|{command}"), &["!--insecure", "!--http"]);
     }
 }

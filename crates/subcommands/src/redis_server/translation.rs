@@ -95,6 +95,8 @@ struct Translator<'a> {
     directives: &'a [Directive],
     surroundings: &'a Surroundings<'a>,
     flags: BTreeMap<&'static str, OsString>,
+    /// Whether `user` lines make every client log in.
+    needs_login: bool,
     problems: &'a mut Problems,
 }
 
@@ -104,7 +106,13 @@ pub(super) fn flags_of(
     surroundings: &Surroundings<'_>,
     problems: &mut Problems,
 ) -> Vec<OsString> {
-    let mut it = Translator { directives, surroundings, flags: BTreeMap::new(), problems };
+    let mut it = Translator {
+        directives,
+        surroundings,
+        flags: BTreeMap::new(),
+        needs_login: false,
+        problems,
+    };
     it.apply_rules();
     it.presets();
     it.event_classes();
@@ -427,8 +435,8 @@ impl<'a> Translator<'a> {
     /// Opens the port of Redis without a password, but not the others that the image has.
     fn allow_empty_password(&mut self) {
         let is_set = |flag| self.flags.contains_key(flag) || self.surroundings.has(flag);
-        let logins = ["insecure", "requirepass", "password-file", "acl-file", "user-lines"];
-        if logins.into_iter().any(is_set) {
+        let logins = ["insecure", "requirepass", "password-file", "acl-file"];
+        if self.needs_login || logins.into_iter().any(is_set) {
             return;
         }
         self.set("insecure", "true");

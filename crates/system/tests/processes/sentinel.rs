@@ -28,6 +28,22 @@ fn lone_node_names_itself_for_the_configured_services() {
 }
 
 #[test]
+fn dead_primary_is_flagged_until_it_is_replaced() {
+    let mut nodes = Cluster::of_three().bootstrapped(&["--single-layout", "default"]);
+    eventually("all nodes name the primary of the database", || {
+        nodes
+            .sort_by_cached_key(|it| !Client::connect(&it.resp_cluster).request("GET k").is_null());
+        nodes.iter().all(|it| named_by(it, "mymaster") == address_of(&nodes[0]))
+    });
+    // Without a quorum, the primary cannot be replaced.
+    nodes[1].signal(Signal::STOP);
+    nodes[0].kill();
+    eventually("a flag that makes node-redis wait", || {
+        nodes[2].command("SENTINEL MASTER mymaster").to_string().contains("master,disconnected")
+    });
+}
+
+#[test]
 fn clients_are_sent_to_the_next_primary_on_a_stop_and_on_a_kill() {
     let mut nodes =
         Cluster::of_three().production_timeouts().bootstrapped(&["--single-layout", "default"]);

@@ -13,7 +13,6 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use ringhold_request::json::write_reply;
-use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::reply::{Decoder, Item};
 use ringhold_wire::resp::table::{CommandId, Flags, find};
 use schemars::JsonSchema;
@@ -24,6 +23,7 @@ use super::commands::encoded::{Command, CommandList, Encoded};
 use super::commands::execution::{Execution, len_max};
 use crate::admin::json::parse_json;
 use crate::admin::problem::Problem;
+use crate::http::access::principal;
 use crate::http::routes::{Call, Reply, State, text_reply};
 use crate::http::server::body::ResponseBody;
 use crate::http::server::long_uri;
@@ -60,13 +60,20 @@ pub(crate) async fn serve(call: Call<'_>) -> Result<Reply, Problem> {
     let Call { state, parts, body, .. } = call;
     let encoding = Encoding::of(parts)?;
     let path = long_uri::path(parts)[PREFIX.len()..].trim_start_matches('/');
+    // After a command, a slash adds an empty argument.
+    let route = path.trim_end_matches('/');
     let body = state.whole_body(parts, body, len_max(state)).await?;
-    let request = match path {
+    let request = match route {
         "" | "pipeline" | "multi-exec" if parts.method.is_safe() => return Ok(needs_post(state)),
         "" => parse::<Command>(&body.bytes, parts)?.0,
         "pipeline" => parse::<CommandList>(&body.bytes, parts)?.0,
         "multi-exec" => {
             parse::<CommandList>(&body.bytes, parts)?.into_transaction().map_err(bad_body)?
+        }
+        _ if !parts.method.is_safe() && body.bytes.is_empty() && has_query(parts) => {
+            let detail = "an empty body before a query may or may not be an argument: put all \
+                          arguments in the path";
+            return Err(Problem::bad_parameter(detail));
         }
         _ => {
             let words = words_of(path, &body.bytes, long_uri::query(parts));
@@ -79,14 +86,15 @@ pub(crate) async fn serve(call: Call<'_>) -> Result<Reply, Problem> {
             request
         }
     };
-    let execution = Execution::admit(state, parts, NamespaceId::DEFAULT, &request)?;
+    let namespace = principal(parts).user.bound_namespace().unwrap_or_default();
+    let execution = Execution::admit(state, parts, namespace, &request)?;
     let mut json = String::new();
-    if path == "pipeline" {
+    if route == "pipeline" {
         encoding.write_pipeline(&execution.run_pipeline().await?, request.count, &mut json);
     } else {
         let replies = execution.run().await?;
         let mut items = execution.result_of(&replies)?.items();
-        if path == "multi-exec" {
+        if route == "multi-exec" {
             items.next();
             write_list(request.count, &mut json, |out| encoding.write_outcome(&mut items, out));
         } else {
@@ -113,8 +121,12 @@ pub(crate) fn restate_problem(reply: &mut Reply) {
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 }
 
+fn has_query(parts: &Parts) -> bool {
+    !long_uri::query(parts).is_empty()
+}
+
 fn parse<T: DeserializeOwned>(body: &[u8], parts: &Parts) -> Result<T, Problem> {
-    if !long_uri::query(parts).is_empty() {
+    if has_query(parts) {
         return Err(Problem::bad_parameter("only a command in the path takes a query: remove it"));
     }
     parse_json(body).map_err(bad_body)

@@ -8,6 +8,7 @@ use std::io::{BufReader, Seek};
 use ringhold_cluster::codec::Malformed;
 use ringhold_cluster::map::colocation::Colocation;
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_node::namespaces::unaliased;
 use ringhold_node::snapshot::file::{Block, FileReader, ReadError};
 use ringhold_node::snapshot::page::{Page, Part};
 use ringhold_types::id::NamespaceId;
@@ -145,6 +146,8 @@ impl Contents {
     /// Keeps only the namespace called `name`, and no libraries. Returns whether there is one.
     pub fn select(&mut self, name: &str) -> bool {
         self.manifest.libraries = None;
+        let exists = |name: &str| self.namespaces.values().any(|it| it.settings["name"] == name);
+        let name = unaliased(name, exists);
         self.namespaces.retain(|_, it| it.settings["name"] == name);
         !self.namespaces.is_empty()
     }

@@ -8,6 +8,7 @@ use ringhold_store::collection::{Element, Kind, Stored};
 use ringhold_types::time::UnixTime;
 
 use crate::commands::collections::Task;
+use crate::commands::keys::expire::seconds;
 use crate::commands::keys::expire::{Condition, millis};
 use crate::commands::options::{Base, ExpiryOption, Unit};
 use crate::commands::wall_time::WallTime;
@@ -165,7 +166,7 @@ fn report(call: &mut Call<'_, '_>, unit: Unit, base: Base) -> CommandResult {
                 Base::Now => millis(deadline) - millis(clock),
                 Base::Epoch => wall.to_unix(millis(deadline), clock),
             };
-            if unit == Unit::Seconds { time.saturating_add(500) / 1000 } else { time }
+            if unit == Unit::Seconds { seconds(time) } else { time }
         };
         task.reply().array(names.len());
         for name in names.values() {

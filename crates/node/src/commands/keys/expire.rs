@@ -38,8 +38,8 @@ pub(crate) fn pexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Rounds milliseconds to the nearest second.
-fn seconds(millis: i64) -> i64 {
-    millis.saturating_add(500) / 1000
+pub(crate) fn seconds(millis: i64) -> i64 {
+    millis / 1000 + i64::from(millis % 1000 >= 500)
 }
 
 /// Returns the milliseconds from `clock` until `deadline`.

@@ -131,7 +131,7 @@ fn dry_run(call: &mut Call<'_, '_>) -> CommandResult {
     if !id.resolve(args.get(1)).accepts_arity(args.len()) {
         return Err(Failure::arity(id.resolve(args.get(1))));
     }
-    let namespace = user.bound.as_ref().and_then(|it| it.id).unwrap_or(call.state.namespace);
+    let namespace = user.bound_namespace().unwrap_or(call.state.namespace);
     match user.check_command(id, args, namespace) {
         Ok(()) => call.reply().ok(),
         Err(denial) => call.reply().bulk(denial.message(&user, node).as_bytes()),

@@ -143,7 +143,7 @@ fn parse(args: Args<'_>, user: Option<&User>, phase: Phase) -> Result<Import, Fa
     let source = str::from_utf8(args.get(3)).ok().filter(is_valid).ok_or_else(|| {
         Failure::owned(format!("ERR the source must be text of at most {SOURCE_LEN_MAX} bytes"))
     })?;
-    let bound = user.and_then(|it| it.bound.as_ref()?.id);
+    let bound = user.and_then(|user| user.bound_namespace());
     let namespace = |text| parse_database(text).map(|it| bound.unwrap_or(it));
     let namespaces: BTreeSet<_> = args.from(4).values().map(namespace).collect::<Result<_, _>>()?;
     let namespaces = Vec::from_iter(namespaces);

@@ -111,13 +111,12 @@ pub(crate) fn sentinel(call: &mut Call<'_, '_>) -> CommandResult {
     ));
     let process = &call.node.process;
     let service = |name: &str, server: Server<'_>, reply: &mut Encoder<'_>| {
-        let flags = if !is_current {
-            "s_down,master"
-        } else if process.is_suspect(server.member) {
-            // Without this flag, node-redis dials the address until it answers.
-            "master,disconnected"
-        } else {
-            "master"
+        // Without `disconnected`, node-redis dials the address until it answers.
+        let flags = match (is_current, process.is_suspect(server.member)) {
+            (true, false) => "master",
+            (true, true) => "master,disconnected",
+            (false, false) => "s_down,master",
+            (false, true) => "s_down,master,disconnected",
         };
         let fields = [
             ("name", name),

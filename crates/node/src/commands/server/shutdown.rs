@@ -5,10 +5,11 @@ use ringhold_request::error::Failure;
 use crate::commands::{Call, CommandResult};
 use crate::state::Shutdown;
 
-const OPTIONS: [&str; 5] = ["nosave", "save", "now", "force", "abort"];
+/// Every stop hands over its slots first, which is what `SAFE` and `FAILOVER` ask for.
+const OPTIONS: [&str; 7] = ["nosave", "save", "now", "force", "safe", "failover", "abort"];
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. Success has no reply, and closes the
-/// connection.
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]`. Success has no reply, and
+/// closes the connection.
 #[expect(clippy::needless_pass_by_ref_mut, reason = "all command handlers share one signature")]
 pub(crate) fn shutdown(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;

@@ -32,6 +32,7 @@ impl Translator<'_> {
         } else if !users.admits_anyone() {
             // The line decides the password, as in Redis. Only a `nopass` yields to `requirepass`.
             self.flags.remove("requirepass");
+            self.needs_login = true;
         }
         self.set("user-lines", lines.join("\n"));
         Ok(())
