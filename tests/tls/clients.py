@@ -101,9 +101,23 @@ def redis_py(kind, port):
     return client.set, client.get
 
 
-def curl(flag, url):
-    line = f"{CURL} -f {flag} {url}/v1/keys/"
+def curl(url):
+    line = f"{CURL} -f {url}/v1/keys/"
     return lambda k, v: not run(f"{line}{k} -X PUT -d {v}"), lambda k: run(line + k)
+
+
+def nghttp(url):
+    def call(key, *flags, body=""):
+        args = ["nghttp", "-H", f"authorization: Bearer {PASSWORD}", *flags, f"{url}/v1/keys/{key}"]
+        done = subprocess.run(
+            args, input=body, capture_output=True, text=True, timeout=60, check=False
+        )
+        return done.stdout
+
+    def write(key, value):
+        return ":status: 20" in call(key, "-v", "-H", ":method: PUT", "-d", "-", body=value)
+
+    return write, call
 
 
 def php(mode, port):
@@ -125,7 +139,7 @@ def check_command_line(node):
         load = "--keys 20 --requests 100 --warmup 0s --connections 4 --pipeline 4 --preload"
         report = run(f"ringhold bench {flags} {load} --value-len 1-70000")
         assert not report.startswith("failed"), report
-    expect(f"{CURL} -i {node.url}/livez", "HTTP/2 200")
+    expect(f"{CURL} -i --http2 {node.url}/livez", "HTTP/1.1 200")
     expect(f"{CURL} -i --tls-max 1.2 --http1.1 {node.url}/livez", "HTTP/1.1 200")
     expect(f"ringhold get k --endpoint {node.url}", "not signed by a trusted authority")
     expect(f"ringhold get k --endpoint 127.0.0.1:{node.http}", "this port requires TLS")
@@ -171,8 +185,8 @@ def main():
         "redis-cli-cluster": redis_cli(f"-c -p {node.cluster}"),
         "redis-py": redis_py(redis.Redis, node.resp),
         "redis-py-cluster": redis_py(redis.RedisCluster, node.cluster),
-        "curl-http1": curl("--http1.1", node.url),
-        "curl-http2": curl("--http2", other.url),
+        "curl": curl(node.url),
+        "nghttp": nghttp(other.url),
         "php-redis": php("standalone", other.resp),
         "php-redis-cluster": php("cluster", other.cluster),
     }

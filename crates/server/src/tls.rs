@@ -240,7 +240,8 @@ impl Files<PemFile> {
             Offers { all, without_p384 }
         };
         Ok(Configs {
-            http: offering(&["h2", "http/1.1", "http/1.0"]),
+            // The workers serve HTTP/1.1 for a quarter of the CPU time of HTTP/2.
+            http: offering(&["http/1.1", "h2", "http/1.0"]),
             http1: offering(&["http/1.1", "http/1.0"]),
             resp: offering(&[]),
             expiry,
