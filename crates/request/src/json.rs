@@ -54,13 +54,19 @@ pub fn write_reply<'a>(
 
 fn write_text(text: &str, out: &mut String) {
     out.push('"');
-    for char in text.chars() {
-        match char {
-            '"' | '\\' | '\t' | '\n' | '\r' => out.extend(char.escape_default()),
-            ..' ' => out.push(char::REPLACEMENT_CHARACTER),
-            _ => out.push(char),
+    let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
+    let mut rest = text;
+    while let Some(at) = rest.as_bytes().iter().position(needs_escape) {
+        out.push_str(&rest[..at]);
+        match rest.as_bytes()[at] {
+            byte @ (b'"' | b'\\' | b'\t' | b'\n' | b'\r') => {
+                out.extend(char::from(byte).escape_default());
+            }
+            _ => out.push(char::REPLACEMENT_CHARACTER),
         }
+        rest = &rest[at + 1..];
     }
+    out.push_str(rest);
     out.push('"');
 }
 

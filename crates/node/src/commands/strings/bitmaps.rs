@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use multiversion::multiversion;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_store::entry::RawValue;
@@ -12,6 +13,17 @@ use super::editor::{chunk_at, chunks};
 use super::ranges::range;
 use crate::commands::collections::gather::Sources;
 use crate::commands::{Call, CommandResult};
+
+/// `BITOP` computes its result in blocks of this many bytes, which stay in the CPU's first cache.
+const BLOCK_LEN: usize = 16 * 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    And,
+    Or,
+    Xor,
+    Not,
+}
 
 /// The optional arguments `start [end [BYTE | BIT]]`.
 #[derive(Clone, Copy)]
@@ -57,14 +69,18 @@ pub(crate) fn bitcount(call: &mut Call<'_, '_>) -> CommandResult {
     call.read_string(&mut |value| {
         let [before, bytes, after] = split(&bounds.bits(value.len()));
         count = before.chain(after).filter(|&bit| is_set(value, bit)).count();
-        for (_, chunk) in chunks(value, bytes.clone()) {
-            let (words, rest) = chunk.as_chunks();
-            let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
-            count += words.chain(rest.iter().map(|byte| byte.count_ones())).sum::<u32>() as usize;
-        }
+        count += chunks(value, bytes.clone()).map(|(_, chunk)| count_ones(chunk)).sum::<usize>();
         bytes.len()
     })?;
     call.reply_count(count)
+}
+
+#[multiversion(targets("x86_64+avx512vpopcntdq", "x86_64+avx2+popcnt", "x86_64+popcnt"))]
+fn count_ones(bytes: &[u8]) -> usize {
+    let (words, rest) = bytes.as_chunks();
+    let counts = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
+    // A check for overflow would keep the loop from using vector instructions.
+    counts.chain(rest.iter().map(|byte| byte.count_ones() as usize)).fold(0, usize::wrapping_add)
 }
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
@@ -100,13 +116,11 @@ fn find(value: ValueRef<'_>, bits: &Range<usize>, wants_one: bool) -> Option<usi
 
 /// Returns the result of `BITOP operation destination key [key …]`, and its work.
 pub(crate) fn combine(args: Args<'_>, sources: &dyn Sources) -> Result<(Vec<u8>, usize), Failure> {
-    let apply: fn(&mut [u8], &[u8]) = match args.get(1).to_ascii_lowercase().as_slice() {
-        b"and" => |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a &= b),
-        b"or" => |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a |= b),
-        b"xor" => |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a ^= b),
-        b"not" if args.len() == 4 => {
-            |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a = !b)
-        }
+    let operation = match args.get(1).to_ascii_lowercase().as_slice() {
+        b"and" => Operation::And,
+        b"or" => Operation::Or,
+        b"xor" => Operation::Xor,
+        b"not" if args.len() == 4 => Operation::Not,
         b"not" => {
             return Err(Failure::text("ERR BITOP NOT must be called with a single source key."));
         }
@@ -119,12 +133,28 @@ pub(crate) fn combine(args: Args<'_>, sources: &dyn Sources) -> Result<(Vec<u8>,
     );
     let lens = || values.iter().map(ValueRef::len);
     crate::commands::request_limits::admit_string_work(lens().sum())?;
-    let mut result = vec![0; lens().max().unwrap_or(0)];
-    if args.is(1, "and") {
-        result[..lens().min().unwrap_or(0)].fill(u8::MAX);
+    let len = lens().max().unwrap_or(0);
+    let len_computed = if operation == Operation::And { lens().min().unwrap_or(0) } else { len };
+    let neutral = if operation == Operation::And { u8::MAX } else { 0 };
+    let mut result = Vec::with_capacity(len);
+    while result.len() < len_computed {
+        let block = result.len()..len_computed.min(result.len() + BLOCK_LEN);
+        result.resize(block.end, neutral);
+        for (offset, chunk) in values.iter().flat_map(|&value| chunks(value, block.clone())) {
+            apply(operation, &mut result[offset..], chunk);
+        }
     }
-    for (offset, chunk) in values.iter().flat_map(|&value| chunks(value, 0..value.len())) {
-        apply(&mut result[offset..], chunk);
-    }
+    result.resize(len, 0);
     Ok((result, lens().sum()))
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+fn apply(operation: Operation, result: &mut [u8], source: &[u8]) {
+    let pairs = result.iter_mut().zip(source);
+    match operation {
+        Operation::And => pairs.for_each(|(byte, other)| *byte &= other),
+        Operation::Or => pairs.for_each(|(byte, other)| *byte |= other),
+        Operation::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+        Operation::Not => pairs.for_each(|(byte, other)| *byte = !other),
+    }
 }

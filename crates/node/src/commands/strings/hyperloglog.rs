@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use estimate::{Histogram, estimate, register_of};
 pub(crate) use format::DENSE_LEN;
-use format::{REGISTER_COUNT, Register, Sketch};
+use format::{REGISTER_COUNT, REGISTER_MAX, Register, Sketch, Values};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
@@ -52,7 +52,7 @@ fn add(value: Option<ValueRef<'_>>, added: &[Register]) -> Result<Write, Failure
             added.iter().for_each(|register| register.raise_in(&mut draft));
             return Ok(if draft.is_changed() { draft.finish(DENSE_LEN) } else { Write::Nothing });
         }
-        Some(sparse) => sparse.visit(|register| registers.push(register))?,
+        Some(sparse) => sparse.visit_sparse(|register| registers.push(register))?,
         None => {}
     }
     let mut is_changed = value.is_none();
@@ -69,14 +69,14 @@ fn add(value: Option<ValueRef<'_>>, added: &[Register]) -> Result<Write, Failure
 
 /// Returns the result of `PFCOUNT` for `keys`.
 pub(crate) fn count(keys: Args<'_>, sources: &dyn Sources) -> Result<u64, Failure> {
-    let mut histogram: Histogram = [0; _];
     if keys.len() > 1 {
-        union(keys, sources)?.0.iter().for_each(|it| histogram[usize::from(it.value)] += 1);
-    } else if let Some(value) = sources.string(keys.get(0))? {
-        let sketch = Sketch::parse(value.get())?;
-        return sketch.cached_count.map_or_else(|| count_of(sketch, sources.seed()), Ok);
+        let mut values = [0; _];
+        unite(keys, sources, &mut values)?;
+        return Ok(estimate(&histogram_of(&values)));
     }
-    Ok(estimate(&histogram))
+    let Some(value) = sources.string(keys.get(0))? else { return Ok(0) };
+    let sketch = Sketch::parse(value.get())?;
+    sketch.cached_count.map_or_else(|| count_of(sketch, sources.seed()), Ok)
 }
 
 /// Counts one sketch. Hashing it is many times faster than reading its registers.
@@ -86,29 +86,55 @@ fn count_of(sketch: Sketch<'_>, seed: &HashSeed) -> Result<u64, Failure> {
     if let Some((_, count)) = MEMOS.with(|memos| memos[idx].get()).filter(|it| it.0 == hash) {
         return Ok(count);
     }
-    // Neighbors are often equal, and increments of one counter would wait for each other.
-    let mut parts: [Histogram; 4] = [[0; _]; _];
-    sketch.visit(|it| parts[it.idx % 4][usize::from(it.value)] += 1)?;
-    let count = estimate(&std::array::from_fn(|value| parts.iter().map(|it| it[value]).sum()));
+    let mut histogram = [0; _];
+    if sketch.is_dense {
+        let mut values = [0; _];
+        sketch.merge_into(&mut values)?;
+        histogram = histogram_of(&values);
+    } else {
+        sketch.visit_sparse(|register| histogram[usize::from(register.value)] += 1)?;
+    }
+    let count = estimate(&histogram);
     MEMOS.with(|memos| memos[idx].set(Some((hash, count))));
     Ok(count)
 }
 
-/// Returns the sketch that `PFMERGE` stores for `keys`, which include the destination.
-pub(crate) fn merge(keys: Args<'_>, sources: &dyn Sources) -> Result<Vec<u8>, Failure> {
-    let (registers, is_dense) = union(keys, sources)?;
-    Ok(if is_dense { format::encode_dense(&registers) } else { format::encode(&registers) })
+fn histogram_of(values: &Values) -> Histogram {
+    // Neighbors are often equal, and increments of one counter would wait for each other.
+    let mut parts: [Histogram; 8] = [[0; _]; _];
+    for (_, group) in nonzero_groups(values) {
+        for (part, value) in parts.iter_mut().zip(group) {
+            part[usize::from(value & REGISTER_MAX)] += 1;
+        }
+    }
+    std::array::from_fn(|value| parts.iter().map(|part| part[value]).sum())
 }
 
-/// Returns the nonzero registers of the union, and whether any sketch is dense.
-fn union(keys: Args<'_>, sources: &dyn Sources) -> Result<(Vec<Register>, bool), Failure> {
-    let (mut values, mut is_dense) = (vec![0; REGISTER_COUNT], false);
+/// Iterates over the groups of eight registers that are not all zero, each with its first index.
+fn nonzero_groups(values: &Values) -> impl Iterator<Item = (usize, [u8; 8])> {
+    let groups = values.as_chunks().0.iter().enumerate();
+    groups.filter(|(_, group)| **group != [0; 8]).map(|(idx, group)| (8 * idx, *group))
+}
+
+/// Returns the sketch that `PFMERGE` stores for `keys`, which include the destination.
+pub(crate) fn merge(keys: Args<'_>, sources: &dyn Sources) -> Result<Vec<u8>, Failure> {
+    let mut values = [0; _];
+    if unite(keys, sources, &mut values)? {
+        return Ok(format::encode_dense(&values));
+    }
+    let candidates = nonzero_groups(&values).flat_map(|(first, group)| (first..).zip(group));
+    let registers = candidates.map(|(idx, value)| Register { idx, value });
+    Ok(format::encode(&Vec::from_iter(registers.filter(|register| register.value > 0))))
+}
+
+/// Merges the sketches of `keys` into `values`. Returns whether any of them is dense.
+fn unite(keys: Args<'_>, sources: &dyn Sources, values: &mut Values) -> Result<bool, Failure> {
+    let mut is_dense = false;
     for value in keys.values().filter_map(|key| sources.string(key).transpose()) {
         let value = value?;
         let sketch = Sketch::parse(value.get())?;
         is_dense |= sketch.is_dense;
-        sketch.visit(|Register { idx, value }| values[idx] = value.max(values[idx]))?;
+        sketch.merge_into(values)?;
     }
-    let registers = values.into_iter().enumerate().map(|(idx, value)| Register { idx, value });
-    Ok((registers.filter(|it| it.value > 0).collect(), is_dense))
+    Ok(is_dense)
 }

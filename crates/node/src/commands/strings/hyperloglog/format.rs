@@ -10,6 +10,7 @@
 //!
 //! The cached count is little-endian, and is stale if its highest bit is set.
 
+use multiversion::multiversion;
 use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
 
@@ -35,6 +36,9 @@ pub(super) struct Register {
     pub(super) idx: usize,
     pub(super) value: u8,
 }
+
+/// The value of each register.
+pub(super) type Values = [u8; REGISTER_COUNT];
 
 /// A string with a valid header.
 #[derive(Clone, Copy)]
@@ -62,17 +66,17 @@ impl<'a> Sketch<'a> {
         })
     }
 
-    /// Visits the registers in order. A sparse sketch omits its zeros.
-    pub(super) fn visit(self, mut visit: impl FnMut(Register)) -> Result<(), Failure> {
+    /// Raises each of `values` to at least that of this sketch.
+    pub(super) fn merge_into(self, values: &mut Values) -> Result<(), Failure> {
         if self.is_dense {
-            for (group, &[a, b, c]) in self.body.as_chunks().0.iter().enumerate() {
-                for (idx, bits) in (4 * group..).zip([a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2])
-                {
-                    visit(Register { idx, value: bits & REGISTER_MAX });
-                }
-            }
+            merge_dense(self.body, values);
             return Ok(());
         }
+        self.visit_sparse(|Register { idx, value }| values[idx] = value.max(values[idx]))
+    }
+
+    /// Visits the nonzero registers of a sparse sketch in order.
+    pub(super) fn visit_sparse(self, mut visit: impl FnMut(Register)) -> Result<(), Failure> {
         let (mut bytes, mut end) = (self.body.iter().copied(), 0);
         while let Some(byte) = bytes.next() {
             let (value, more) = match byte >> 6 {
@@ -114,14 +118,22 @@ fn header(encoding: u8) -> Vec<u8> {
     [&b"HYLL"[..], &[encoding], &[0; 10], &[STALE]].concat()
 }
 
-/// Encodes a sketch from its nonzero registers.
-pub(super) fn encode_dense(registers: &[Register]) -> Vec<u8> {
+#[multiversion(targets("x86_64+avx2"))]
+fn merge_dense(body: &[u8], values: &mut Values) {
+    for (&[a, b, c], group) in body.as_chunks().0.iter().zip(values.as_chunks_mut::<4>().0) {
+        for (value, bits) in group.iter_mut().zip([a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2]) {
+            *value = (bits & REGISTER_MAX).max(*value);
+        }
+    }
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+pub(super) fn encode_dense(values: &Values) -> Vec<u8> {
     let mut out = header(0);
     out.resize(DENSE_LEN, 0);
-    for register in registers {
-        let (at, shift) = register.place();
-        let bytes = (u16::from(register.value) << shift).to_le_bytes();
-        out[at..].iter_mut().zip(bytes).for_each(|(byte, bits)| *byte |= bits);
+    let groups = out[HEADER_LEN..].as_chunks_mut().0;
+    for (group, &[a, b, c, d]) in groups.iter_mut().zip(values.as_chunks().0) {
+        *group = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
     }
     out
 }
@@ -138,7 +150,12 @@ pub(super) fn encode(registers: &[Register]) -> Vec<u8> {
     push_zeros(REGISTER_COUNT - end, &mut out);
     let fits =
         out.len() <= SPARSE_LEN_MAX && registers.iter().all(|it| it.value <= SPARSE_VALUE_MAX);
-    if fits { out } else { encode_dense(registers) }
+    if fits {
+        return out;
+    }
+    let mut values = [0; _];
+    registers.iter().for_each(|register| values[register.idx] = register.value);
+    encode_dense(&values)
 }
 
 fn push_zeros(count: usize, out: &mut Vec<u8>) {
