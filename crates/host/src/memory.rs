@@ -63,7 +63,7 @@ const WORDS: usize = CHUNK_LEN / STEP / 64;
 const WARM_MAX: usize = 4 << 20;
 /// Number of bytes of warm blocks that is always allowed.
 const WARM_MIN: usize = 256 << 10;
-/// Between those two bounds, warm blocks may make up one part in this many of all chunk memory.
+/// Between those two bounds, warm blocks may make up one part in this many of the engine's size.
 const WARM_DIVISOR: usize = 256;
 /// Maximum number of idle warm blocks that one call to [`cool`] releases.
 const COOLED_MAX: usize = 64;
@@ -319,7 +319,8 @@ impl Blocks {
 
     /// Returns the current limit on warm blocks, in bytes.
     fn warm_max(&self) -> usize {
-        (self.used * CHUNK_LEN / WARM_DIVISOR).clamp(WARM_MIN, WARM_MAX)
+        let engine_len = EXPECTED.load(Ordering::Relaxed).max(self.used * CHUNK_LEN);
+        (engine_len / WARM_DIVISOR).clamp(WARM_MIN, WARM_MAX)
     }
 
     fn number(&self, address: usize) -> usize {
