@@ -715,9 +715,12 @@ impl MemberMachine {
         let mut needs_mark = false;
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         self.is_transfer_paused = false;
+        let mut has_work = is_low_on_memory;
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
-                self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
+                let ticked = shard.tick_replication(now);
+                self.clock_offset = self.clock_offset.max(ticked.clock_offset);
+                has_work |= ticked.has_work;
                 // A proposal from an older map could undo a change that the shard has not seen.
                 if let Some(additions) = additions
                     && shard.replicas().is_some_and(|it| it.view().map.idx == as_of)
@@ -727,6 +730,9 @@ impl MemberMachine {
                 self.is_transferring |= shard.is_transferring();
                 needs_mark |= is_unmarked && shard.store().has_protected_entries();
             });
+        }
+        if has_work || self.is_transferring {
+            self.controller.note_shard_work(now.instant);
         }
         if needs_mark {
             self.controller.note_unmarked_entries();
@@ -739,6 +745,10 @@ impl MemberMachine {
         if !proposals.is_empty() {
             self.step_controller(now, CoreInput::Propose { proposals, as_of }, shards, out);
         }
+        self.tick_peers(now, shards, out);
+    }
+
+    fn tick_peers(&mut self, now: Now, shards: &mut impl MemberShards, out: &mut Vec<Output>) {
         let mut peer = std::mem::take(&mut self.spare);
         if self.controller.log().is_some_and(|it| it.is_established()) {
             self.clock.lead();

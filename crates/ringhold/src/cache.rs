@@ -167,9 +167,7 @@ impl Cache {
 
     /// Removes all entries.
     pub fn clear(&self) {
-        let now = self.now();
-        Access::each(&self.shards)
-            .change_each(|shard, slot| shard.clear(NamespaceId::DEFAULT, slot, now));
+        Access::each(&self.shards).clear(&[NamespaceId::DEFAULT], self.now());
     }
 
     /// Returns the number of entries, including expired ones that have not been removed yet. Visits

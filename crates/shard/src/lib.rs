@@ -14,7 +14,8 @@ pub mod messaging;
 mod shard;
 
 pub use shard::{
-    Key, Removed, SavedSlot, ShardState, access, client_records, collections, content_types,
-    effect, eras, fill_leases, intents, invalidation, locks, member, moves, observer, prefetch,
-    receipts, records, slot_walk, staging, testing, transaction, watch, write_log,
+    Key, Removed, SavedSlot, ShardState, Ticked, access, client_records, collections,
+    content_types, effect, eras, fill_leases, intents, invalidation, locks, member, moves,
+    observer, prefetch, receipts, records, slot_walk, staging, testing, transaction, watch,
+    write_log,
 };

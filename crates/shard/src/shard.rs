@@ -44,6 +44,7 @@ use std::sync::Arc;
 
 use removals::Removals;
 use replicated::Replication;
+pub use replicated::Ticked;
 use ringhold_cluster::map::colocation::Colocations;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -309,12 +310,13 @@ impl ShardLog {
     /// Reports a change from another primary to the watches of the affected keys.
     #[cold]
     fn notify_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
+        let at = |key: &[u8]| KeyHash { slot, hash: self.seed.hash(key) };
         match change {
             Change::Put { key, .. } | Change::Edit { key, .. } | Change::Touch { key, .. } => {
-                self.watches.note_change(namespace, self.seed.hash(key), true);
+                self.watches.note_replicated(namespace, at(key), true);
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
-                self.watches.note_change(namespace, self.seed.hash(key), false);
+                self.watches.note_replicated(namespace, at(key), false);
             }
             Change::Clear => self.watches.note_clear(namespace, slot),
         }

@@ -173,6 +173,12 @@ impl<'a> EntryRef<'a> {
     pub fn fragment(&self) -> u32 {
         self.fragment
     }
+
+    /// Returns whether the entry's hard deadline has passed.
+    #[must_use]
+    pub fn is_expired(&self, now: UnixTime) -> bool {
+        self.item.is_expired(now)
+    }
 }
 
 /// The value to store in a [`Put`].

@@ -155,6 +155,7 @@ impl NamespaceStore {
                 "the caller reserved table capacity"
             );
             table.record_len(0, len);
+            self.used.record_len(table_idx, table.len());
             self.totals.of_mut(context.roles[table_idx]).record_len(0, len);
             self.entries += 1;
             self.record_deadlines(context, table_idx, Deadlines::NEVER, deadlines);

@@ -34,7 +34,7 @@ use crate::shard::totals::RoleTotals;
 use crate::shard::{Demand, EVACUATIONS_MAX, Loan, RoleUsage, Skew, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
-use crate::table::{Counts, Location, Table, TableEntry};
+use crate::table::{Counts, Location, Table, TableEntry, UsedTables};
 use crate::ttl_stats::TtlStats;
 use crate::usage::UsageTable;
 
@@ -293,6 +293,7 @@ pub(crate) struct DetachedTable {
 pub(crate) struct NamespaceStore {
     pub(crate) ns: NamespaceId,
     pub(crate) tables: Box<[Table]>,
+    pub(crate) used: UsedTables,
     /// Segment buffers, indexed by segment id. An unused id has an empty slice.
     pub(crate) bufs: Vec<Box<[u8]>>,
     pub(crate) segs: Vec<Segment>,
@@ -360,7 +361,7 @@ impl NamespaceStore {
 
     /// Returns the bytes charged for an empty namespace in a shard with `slots` slots.
     pub(crate) fn fixed_charge_of(slots: usize) -> u64 {
-        let directory = slots * size_of::<Table>();
+        let directory = slots * size_of::<Table>() + UsedTables::len_for(slots);
         u64::try_from(directory + size_of::<Self>()).unwrap_or(u64::MAX) + RESERVED_IDS_CHARGE
     }
 
@@ -370,6 +371,7 @@ impl NamespaceStore {
         tables.resize_with(geometry.slots_per_shard(), Table::default);
         Self {
             ns,
+            used: UsedTables::new(tables.len()),
             tables: tables.into_boxed_slice(),
             bufs: (0..=SPARE_BUFFERS).map(|_| Box::default()).collect(),
             segs: alloc::vec![Segment::FREE; 1 + SPARE_BUFFERS],
@@ -689,6 +691,7 @@ impl NamespaceStore {
         let table = &mut self.tables[table_idx];
         table.remove(idx);
         table.record_len(item_len, 0);
+        self.used.record_len(table_idx, table.len());
         self.entries -= 1;
         self.totals.of_mut(context.roles[table_idx]).record_len(item_len, 0);
     }
@@ -718,6 +721,8 @@ impl NamespaceStore {
     /// Asserts the invariants of the namespace's tables, segments and memory accounting.
     pub(crate) fn check_invariants(&self) {
         self.check_large_values();
+        let used = (0..self.tables.len()).filter(|&idx| self.tables[idx].len() > 0);
+        assert!(self.used.iter(0).eq(used), "the used tables are those with entries");
         self.estimator.iter().for_each(|estimator| estimator.check_invariants());
         let mut live = alloc::vec![0u64; self.segs.len()];
         let (mut entries, mut expiring) = (0, TtlStats::default());

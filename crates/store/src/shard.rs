@@ -283,6 +283,7 @@ impl Shard {
             return;
         }
         let table = core::mem::take(&mut store.tables[table_idx]);
+        store.used.record_len(table_idx, 0);
         self.normal.creation_seq += 1;
         store.expiring = store.expiring.subset(store.expiring.count - table.counts().expiring);
         store.entries -= table.len() as u64;

@@ -21,6 +21,7 @@
 
 mod counts;
 mod part;
+mod used;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -34,6 +35,7 @@ pub(crate) use counts::Counts;
 use counts::PackedCounts;
 pub(crate) use part::Run;
 use part::{PART_CAP_MAX, PART_LEN_MAX, Part};
+pub(crate) use used::UsedTables;
 
 const FREQ_SHIFT: u32 = 36;
 const LOCATION_MASK: u64 = (1 << FREQ_SHIFT) - 1;

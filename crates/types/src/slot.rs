@@ -17,6 +17,8 @@ pub struct Slot(u16);
 impl Slot {
     /// Slot 0.
     pub const MIN: Self = Self(0);
+    /// The last slot.
+    pub const MAX: Self = Self(SLOTS - 1);
 
     /// Returns the slot with this number, or `None` unless `number` < [`SLOTS`].
     #[must_use]

@@ -6,6 +6,8 @@ mod tests;
 
 use ringhold_types::time::Instant;
 
+use crate::meta::TICK_MS;
+
 /// Slots that are only waiting are polled once in this many ticks.
 const POLL_PERIOD_TICKS: usize = 5;
 
@@ -98,6 +100,7 @@ pub(super) struct Scheduler {
     fenced: SlotBitset,
     fence_until: Instant,
     ticks: usize,
+    ticked_at: Instant,
 }
 
 impl Scheduler {
@@ -112,6 +115,7 @@ impl Scheduler {
             fenced: set(),
             fence_until: Instant(u64::MAX),
             ticks: 0,
+            ticked_at: Instant(0),
         }
     }
 
@@ -160,7 +164,12 @@ impl Scheduler {
     /// Removes and returns the slots that are due in this tick. The caller reschedules them with
     /// [`Scheduler::reschedule`] or [`Scheduler::fence`].
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
-        self.ticks = (self.ticks + 1) % POLL_PERIOD_TICKS;
+        // A tick also polls the slots of the ticks that an idle node has skipped.
+        let elapsed = now.since(std::mem::replace(&mut self.ticked_at, now));
+        let tick_count = usize::try_from(elapsed.as_millis() / u128::from(TICK_MS));
+        let tick_count = tick_count.unwrap_or(usize::MAX).clamp(1, POLL_PERIOD_TICKS);
+        let ticks = self.ticks + 1..=self.ticks + tick_count;
+        self.ticks = ticks.end() % POLL_PERIOD_TICKS;
         if now > self.fence_until {
             // Make all fenced slots due. The caller reschedules those whose fence ends later.
             self.fence_until = Instant(u64::MAX);
@@ -174,7 +183,8 @@ impl Scheduler {
                 // Urgent slots are always busy, so this word has none.
                 continue;
             }
-            let poll_mask = poll_mask(at, self.ticks) & !self.fenced.words[at];
+            let polled = ticks.clone().fold(0, |mask, tick| mask | poll_mask(at, tick));
+            let poll_mask = polled & !self.fenced.words[at];
             let word = self.busy.words[at] & (self.urgent.words[at] | poll_mask);
             self.busy.words[at] &= !word;
             self.urgent.words[at] = 0;
@@ -192,7 +202,7 @@ impl Scheduler {
 }
 
 /// Returns the mask of the slots in word `at` whose index modulo [`POLL_PERIOD_TICKS`] equals
-/// `tick`.
+/// that of `tick`.
 fn poll_mask(at: usize, tick: usize) -> u64 {
     // Every fifth bit, starting with the lowest.
     const FIFTH: u64 = 0x1084_2108_4210_8421;

@@ -2,7 +2,8 @@
 //! large cluster also while they are overloaded (docs/design/scaling.md).
 //!
 //! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together. An
-//! idle node ticks once per heartbeat. It stops being idle at the first late reply, which is long
+//! idle node ticks once per heartbeat. Requests whose replication is prompt need no tick, so they
+//! leave a small cluster idle. A node stops being idle at the first late reply, which is long
 //! before any timeout, so a failover takes no longer.
 
 use ringhold_cluster::control_message::Control;
@@ -14,7 +15,7 @@ use super::leader_tracker::LEADER_TIMEOUT;
 use super::{Controller, Input};
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Time without replication, map changes or doubts after which a node is idle. It outlasts a fence.
+/// Time without work for ticks after which a node is idle. It outlasts a fence.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// An overloaded node ticks once per its slack divided by this.
 const SLACK_DIVISOR: u32 = 20;
@@ -50,10 +51,13 @@ impl Pace {
     }
 }
 
-/// Returns whether `input` also occurs in a healthy cluster without clients.
+/// Returns whether `input` also occurs in a healthy cluster whose map does not change.
 fn is_routine(input: &Input) -> bool {
     let Input::Received { control, .. } = input else {
-        return matches!(input, Input::Tick { .. } | Input::Activity { .. } | Input::Load { .. });
+        return matches!(
+            input,
+            Input::Tick { .. } | Input::Activity { .. } | Input::Load { .. } | Input::Heard { .. }
+        );
     };
     if let Control::MetaBeat { suspicions, .. } = control {
         return suspicions.suspects.is_empty() && suspicions.relayed.is_empty();
@@ -79,14 +83,25 @@ impl Controller {
 
     /// Ends the idle state if `input` starts work that ticks continue.
     pub(super) fn note_input(&mut self, now: Instant, input: &Input) {
-        let is_work = matches!(
-            input,
-            Input::Heard { .. }
-                | Input::Propose { .. }
-                | Input::Operate { .. }
-                | Input::Applied { .. }
-        );
-        if is_work || !is_routine(input) && !self.map.is_large() {
+        let is_work = if self.map.is_large() {
+            matches!(
+                input,
+                Input::Heard { .. }
+                    | Input::Propose { .. }
+                    | Input::Operate { .. }
+                    | Input::Applied { .. }
+            )
+        } else {
+            !is_routine(input)
+        };
+        if is_work {
+            self.pace.busy_at = now;
+        }
+    }
+
+    /// Ends the idle state, because a shard has work that ticks continue.
+    pub(crate) fn note_shard_work(&mut self, now: Instant) {
+        if !self.map.is_large() {
             self.pace.busy_at = now;
         }
     }
@@ -111,8 +126,8 @@ impl Controller {
     #[must_use]
     pub fn is_tick_due(&self, now: Instant) -> bool {
         let elapsed = now.since(self.pace.ticked_at);
-        elapsed >= self.pace.period()
-            || elapsed >= self.pace.period_min && self.view.leases.is_any_wanted()
+        let is_wanted = !self.pace.is_idle && self.view.leases.is_any_wanted();
+        elapsed >= self.pace.period() || elapsed >= self.pace.period_min && is_wanted
     }
 
     /// Returns the time after a tick before which no other one is due.
@@ -125,10 +140,8 @@ impl Controller {
     pub(super) fn update_pace(&mut self, now: Instant) {
         self.overload.tick(now, self.pace.period_idle.max(TICK));
         let is_small = !self.map.is_large();
-        if self.view.leases.is_any_wanted()
-            || !self.reported_suspects.is_empty()
-            || is_small && !self.is_calm(now)
-        {
+        let has_work = if is_small { !self.is_calm(now) } else { self.view.leases.is_any_wanted() };
+        if has_work || !self.reported_suspects.is_empty() {
             self.pace.busy_at = now;
         }
         let slowed = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);

@@ -46,8 +46,7 @@ fn entries_of(shard: &ShardState) -> Entries {
     shard.check_invariants();
     let mut entries = Entries::new();
     for namespace in [0, 1].map(NamespaceId) {
-        let lens = shard.slots().zip(shard.store().slot_lens(namespace));
-        for (slot, _) in lens.filter(|(_, len)| *len > 0) {
+        for slot in shard.store().used_slots(namespace, Slot::MIN) {
             shard.store().scan(namespace, slot, 0, usize::MAX, UnixTime(0), |entry| {
                 let value = match (entry.collection(UnixTime(0)), entry.value().unwrap().get()) {
                     (Some(view), _) => view.contents().delta().bytes().to_vec(),

@@ -7,7 +7,9 @@
 //! thread that needs to evict from another shard only *tries* its lock ([`with_eviction`]).
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_store::entry::UpdateError;
 use ringhold_store::shard::QuotaShortage;
 use ringhold_types::id::NamespaceId;
@@ -156,23 +158,26 @@ impl<'c> Access<'c> {
         std::mem::take(&mut self.work)
     }
 
-    /// Returns the slots after `slot` in which `namespace` has entries, in descending order. This
-    /// costs at most as much as visiting 2,000 slots individually.
-    pub fn used_slots_after(&self, namespace: NamespaceId, slot: Slot) -> Vec<Slot> {
-        let mut used = Vec::new();
-        self.read_each(|shard| list_used(shard, namespace, &mut used));
-        descending_after(slot, used)
+    /// Returns those of `slots` in which `namespace` has entries. This locks each shard once.
+    pub fn used_slots(&self, namespace: NamespaceId, slots: &RangeInclusive<Slot>) -> SlotSet {
+        let mut used = SlotSet::default();
+        self.read_each(|shard| list_used(shard, namespace, slots, &mut used));
+        used
     }
 
-    /// Like [`Self::used_slots_after`], and admits a slot walk to the empty slots. Returns `None`
-    /// if the walk must check them one by one.
-    pub fn skip_empty_slots(&mut self, namespace: NamespaceId, slot: Slot) -> Option<Vec<Slot>> {
+    /// Like [`Self::used_slots`], and admits a slot walk to the empty slots. Returns `None` if the
+    /// walk must check them one by one.
+    pub fn skip_empty_slots(
+        &mut self,
+        namespace: NamespaceId,
+        slots: &RangeInclusive<Slot>,
+    ) -> Option<SlotSet> {
         let Some(walk) = &mut self.slot_walk else {
-            return Some(self.used_slots_after(namespace, slot));
+            return Some(self.used_slots(namespace, slots));
         };
-        let mut used = Vec::new();
-        walk.visit_shards(self.shards, |shard| list_used(shard, namespace, &mut used))?;
-        Some(descending_after(slot, used))
+        let mut used = SlotSet::default();
+        walk.visit_shards(self.shards, |shard| list_used(shard, namespace, slots, &mut used))?;
+        Some(used)
     }
 
     /// Returns whether the shards stay locked, which makes the command atomic.
@@ -270,20 +275,32 @@ impl<'c> Access<'c> {
             .sum()
     }
 
-    /// Calls `change` for each slot for which this member is the primary, one shard at a time.
-    pub fn change_each(&mut self, mut change: impl FnMut(&mut ShardState, Slot)) {
+    /// Clears `namespaces` in the slots of which this member is the primary, one shard at a time.
+    pub fn clear(&mut self, namespaces: &[NamespaceId], now: Now) {
         let mut slot_walk = self.slot_walk.take();
         for idx in 0..self.shards.count() {
             self.write_shard(idx, None, |shard, _| {
-                for slot in shard.slots() {
+                // A walk must admit the empty slots too, and a fill lease may be in one of them.
+                let has_leases = namespaces.iter().any(|&id| shard.has_fill_leases(id));
+                let used = |&id| shard.store().used_slots(id, Slot::MIN);
+                let slots: Vec<Slot> = match slot_walk.is_some() || has_leases {
+                    true => shard.slots().collect(),
+                    false => namespaces.iter().flat_map(used).collect(),
+                };
+                for slot in slots {
                     let may_enter = match &mut slot_walk {
                         Some(slot_walk) => slot_walk.enter(shard, slot),
                         None => shard.is_primary(slot),
                     };
-                    if may_enter {
-                        change(shard, slot);
-                        slot_walk.iter_mut().for_each(|slot_walk| slot_walk.leave(shard, slot));
+                    if !may_enter {
+                        continue;
                     }
+                    for &namespace in namespaces {
+                        if shard.is_used(namespace, slot) {
+                            shard.clear(namespace, slot, now);
+                        }
+                    }
+                    slot_walk.iter_mut().for_each(|slot_walk| slot_walk.leave(shard, slot));
                 }
             });
         }
@@ -350,23 +367,14 @@ impl<'c> Access<'c> {
     }
 }
 
-/// Appends the slots of `shard` in which `namespace` has entries.
-fn list_used(shard: &ShardState, namespace: NamespaceId, used: &mut Vec<Slot>) {
-    let mut left = shard.store().entry_count(namespace);
-    for (slot, len) in shard.slots().zip(shard.store().slot_lens(namespace)) {
-        if left == 0 {
-            break;
-        } else if len > 0 {
-            used.push(slot);
-            left -= len as u64;
-        }
-    }
-}
-
-fn descending_after(slot: Slot, mut slots: Vec<Slot>) -> Vec<Slot> {
-    slots.retain(|it| *it > slot);
-    slots.sort_unstable_by(|one, other| other.cmp(one));
-    slots
+fn list_used(
+    shard: &ShardState,
+    namespace: NamespaceId,
+    slots: &RangeInclusive<Slot>,
+    used: &mut SlotSet,
+) {
+    let rest = shard.store().used_slots(namespace, *slots.start());
+    rest.take_while(|slot| slot <= slots.end()).for_each(|slot| used.insert(slot));
 }
 
 /// The shards from which a write can evict, besides its own.

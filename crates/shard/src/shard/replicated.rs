@@ -65,6 +65,15 @@ const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
 /// Number of atomic batches for which a shard keeps its allocation.
 const STEPS_KEPT_MAX: usize = 16;
 
+/// The state of a shard after a tick of its replication.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ticked {
+    /// The largest amount by which the clock of a slot that was taken over is ahead of the node's.
+    pub clock_offset: Duration,
+    /// Whether the next tick must not be skipped.
+    pub has_work: bool,
+}
+
 /// The replication state of a shard.
 #[derive(Debug)]
 pub(super) struct Replication {
@@ -509,12 +518,14 @@ impl ShardState {
         }
     }
 
-    /// Runs the replication timers (see [`Replicas::tick`]). Returns the largest amount by which
-    /// the clock of a slot that was taken over is ahead of the node's.
-    pub fn tick_replication(&mut self, now: Now) -> Duration {
+    /// Runs the replication timers (see [`Replicas::tick`]).
+    pub fn tick_replication(&mut self, now: Now) -> Ticked {
         self.with_replication(now, |replicas, store, out| replicas.tick(now.instant, store, out));
-        self.request_evictions(now.instant);
-        self.replication_mut().map_or(Duration::ZERO, |replication| replication.clocks.tick(now))
+        let is_full = self.request_evictions(now.instant);
+        self.replication_mut().map_or_default(|replication| Ticked {
+            clock_offset: replication.clocks.tick(now),
+            has_work: is_full || replication.replicas.needs_ticks(now.instant),
+        })
     }
 
     /// Returns whether any slot is being transferred to another member. See [`Replicas::transfer`].

@@ -148,13 +148,11 @@ impl Shards {
             shard.replicas().inspect(|replicas| replicas.check_invariants());
             shard.check_invariants();
             for id in shard.store().namespaces() {
-                let served = shard
-                    .slots()
-                    .zip(shard.store().slot_lens(id))
-                    .filter(|it| shard.is_primary(it.0));
+                let used = shard.store().used_slots(id, Slot::MIN);
+                let served = used.filter(|&slot| shard.is_primary(slot));
                 assert_eq!(
                     shard.entries(id),
-                    served.map(|it| it.1 as u64).sum::<u64>(),
+                    served.map(|slot| shard.store().slot_stats(id, slot).entries).sum::<u64>(),
                     "the store knows the roles"
                 );
             }

@@ -1,5 +1,6 @@
 //! Visits the entries of a slot in the order of their hash fragments, which all nodes share.
 
+use core::iter;
 use core::ops::Range;
 
 use ringhold_types::id::NamespaceId;
@@ -47,26 +48,42 @@ impl Shard {
         max_bytes: usize,
         mut visit: impl FnMut(EntryRef<'a>),
     ) -> Option<u32> {
-        let store = self.store(ns)?;
         let (mut bytes, mut last) = (0, None);
-        let mut table_entries = store.tables[self.normal.table_idx(slot)]
-            .iter(fragments.start)
-            .take_while(|it| it.fragment() < fragments.end);
-        let mut fetch =
-            || table_entries.next().inspect(|it| prefetch_item(store.item_hint(it.location())));
-        let mut ahead: [_; SCAN_PREFETCH_DISTANCE] = core::array::from_fn(|_| fetch());
-        loop {
-            for pending in &mut ahead {
-                let table_entry = (*pending)?;
-                *pending = fetch();
-                if bytes >= max_bytes && last.is_some_and(|last| last != table_entry.fragment()) {
-                    return Some(table_entry.fragment());
-                }
-                last = Some(table_entry.fragment());
-                let entry = store.entry(table_entry);
-                bytes = bytes.saturating_add(entry.key().len() + entry.stored_len());
-                visit(entry);
+        for entry in self.entries_in(ns, slot, fragments) {
+            if bytes >= max_bytes && last.is_some_and(|last| last != entry.fragment) {
+                return Some(entry.fragment);
             }
+            last = Some(entry.fragment);
+            bytes = bytes.saturating_add(entry.key().len() + entry.stored_len());
+            visit(entry);
         }
+        None
+    }
+
+    /// Iterates over the entries of a slot in fragment order, including expired ones.
+    pub fn entries_in(
+        &self,
+        ns: NamespaceId,
+        slot: Slot,
+        fragments: Range<u32>,
+    ) -> impl Iterator<Item = EntryRef<'_>> {
+        let store = self.store(ns);
+        let table = store.map(|store| &store.tables[self.normal.table_idx(slot)]);
+        let mut rest =
+            table.filter(|table| table.len() > 0).map(|table| table.iter(fragments.start));
+        let mut fetch = move || {
+            let table_entry = rest.as_mut()?.next().filter(|it| it.fragment() < fragments.end)?;
+            prefetch_item(store?.item_hint(table_entry.location()));
+            Some(table_entry)
+        };
+        let mut ahead = [None; SCAN_PREFETCH_DISTANCE];
+        for (pending, table_entry) in ahead.iter_mut().zip(iter::from_fn(&mut fetch)) {
+            *pending = Some(table_entry);
+        }
+        (0..SCAN_PREFETCH_DISTANCE).cycle().map_while(move |idx| {
+            let table_entry = ahead[idx]?;
+            ahead[idx] = fetch();
+            Some(store?.entry(table_entry))
+        })
     }
 }

@@ -8,7 +8,6 @@ use ringhold_types::slot::Slot;
 use super::Shard;
 use crate::entry::Role;
 use crate::namespace::NamespaceStore;
-use crate::table::Table;
 use crate::ttl_stats::TtlStats;
 
 /// Entry count and memory usage of a shard, a namespace or a slot.
@@ -91,10 +90,15 @@ impl Shard {
         })
     }
 
-    /// Iterates over the entry counts of the shard's slots in slot order, including expired entries
-    /// that have not been reclaimed. Yields nothing if the namespace has no storage in this shard.
-    pub fn slot_lens(&self, ns: NamespaceId) -> impl Iterator<Item = usize> {
-        self.store(ns).into_iter().flat_map(|store| store.tables.iter().map(Table::len))
+    /// Iterates over the slots from `first` on in which the namespace has entries, in ascending
+    /// order. Expired entries count until they are reclaimed.
+    pub fn used_slots(&self, ns: NamespaceId, first: Slot) -> impl Iterator<Item = Slot> {
+        let shard_count = self.normal.geometry.shards;
+        let table_first = first.index().saturating_sub(self.normal.idx).div_ceil(shard_count);
+        let tables = self.store(ns).into_iter().flat_map(move |store| store.used.iter(table_first));
+        tables.filter_map(move |idx| {
+            Slot::new((idx * shard_count + self.normal.idx).try_into().ok()?)
+        })
     }
 
     /// Returns the slot and the bytes of each value outside the log, in all namespaces.

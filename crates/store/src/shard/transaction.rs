@@ -268,6 +268,7 @@ impl Shard {
         store.entries += table.len() as u64;
         store.totals.of_mut(self.normal.role(slot)).add(&table);
         store.cleared_entries -= table.len() as u64;
+        store.used.record_len(self.normal.table_idx(slot), table.len());
         store.tables[self.normal.table_idx(slot)] = table;
     }
 

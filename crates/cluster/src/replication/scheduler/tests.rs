@@ -47,3 +47,11 @@ fn waiting_slots_are_due_every_fifth_tick_and_urgent_ones_always() {
         assert_eq!(seen, expected, "{idx}");
     }
 }
+
+#[test]
+fn tick_after_an_idle_period_polls_all_waiting_slots() {
+    let mut scheduler = Scheduler::new(200);
+    (0..200).for_each(|idx| scheduler.await_reply(idx));
+    let now = Instant(0).after(crate::timing::HEARTBEAT_PERIOD);
+    assert_eq!(scheduler.due(now), Vec::from_iter(0..200));
+}

@@ -33,11 +33,12 @@ use crate::connection::long_read::Progress;
 const COUNT_DEFAULT: usize = 10;
 /// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
 const COUNT_MAX: usize = 1_000_000;
-/// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
-/// pass costs about as much as visiting this many empty slots.
-const EMPTY_MAX: u64 = 2048;
-/// Replaces [`EMPTY_MAX`] if there are so few keys that the scan will reach the last slot.
-const EMPTY_MIN: u64 = 32;
+/// Number of empty slots after which a scan lists the used ones ahead.
+const EMPTY_MAX: u64 = 32;
+/// Number of slots that the first listing covers. Each further one covers four times as many.
+const LISTING_SPAN_FIRST: u16 = 1024;
+/// Listing this many slots costs at most as much as visiting one.
+const LISTED_PER_VISIT: u16 = 8;
 /// Number of slots that `RANDOMKEY` tries before it scans. Some are served by other members.
 const RANDOM_ATTEMPTS_MAX: usize = 16;
 /// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
@@ -63,9 +64,7 @@ pub fn walk(
     let mut count = 0;
     let mut is_done = false;
     let mut fragment = from.fragment;
-    // The remaining non-empty slots in reverse order, once they have been listed.
-    let mut used: Option<Vec<Slot>> = None;
-    let mut empty = 0;
+    let mut route = Route::new(namespace);
     let mut next = Some(from.slot);
     while let Some(slot) = next {
         if is_done || count >= count_max {
@@ -82,20 +81,47 @@ pub fn walk(
             return rest;
         }
         fragment = 0;
-        empty += u64::from(count == before);
-        let is_sparse = count == before
-            && (empty == EMPTY_MAX
-                || empty == EMPTY_MIN && entries(access, namespace) <= count_max);
-        if is_sparse && used.is_none() {
-            access.record_visits(EMPTY_MAX);
-            used = access.skip_empty_slots(namespace, slot);
-        }
-        next = match &mut used {
-            Some(used) => used.pop(),
-            None => Slot::new(slot.number() + 1),
-        };
+        route.empty_count += u64::from(count == before);
+        next = route.slot_after(slot, access);
     }
     None
+}
+
+/// The slots that a walk visits: each in turn, and only the used ones once many have been empty.
+struct Route {
+    namespace: NamespaceId,
+    empty_count: u64,
+    /// The used slots of the last listing that are yet to be visited, in descending order.
+    listed: Vec<Slot>,
+    listed_until: Slot,
+    /// The number of slots that the next listing covers, or `None` if a listing has been refused.
+    span: Option<u16>,
+}
+
+impl Route {
+    fn new(namespace: NamespaceId) -> Self {
+        let span = Some(LISTING_SPAN_FIRST);
+        Self { namespace, empty_count: 0, listed: Vec::new(), listed_until: Slot::MIN, span }
+    }
+
+    fn slot_after(&mut self, slot: Slot, access: &mut Access<'_>) -> Option<Slot> {
+        while self.listed.is_empty() {
+            let first = Slot::new(slot.max(self.listed_until).number() + 1)?;
+            let Some(span) = self.span.filter(|_| self.empty_count >= EMPTY_MAX) else {
+                return Some(first);
+            };
+            let last = Slot::new(first.number().saturating_add(span)).unwrap_or(Slot::MAX);
+            access.record_visits(((last.number() - first.number()) / LISTED_PER_VISIT).into());
+            let used = access.skip_empty_slots(self.namespace, &(first..=last));
+            self.span = used.is_some().then(|| span.saturating_mul(4));
+            if let Some(used) = used {
+                self.listed.extend(used.iter());
+                self.listed.reverse();
+                self.listed_until = last;
+            }
+        }
+        self.listed.pop()
+    }
 }
 
 /// Visits the entries of one slot until `visit` returns true. Returns the position to resume from.
@@ -108,17 +134,26 @@ fn walk_slot(
 ) -> Option<ScanPosition> {
     let (mut count, mut is_done) = (0, false);
     let rest = access.visit(slot, |shard| {
-        let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
-        let mut entries = SmallVec::<EntryRef<'_>, 2>::new();
-        while let Some(at) = next.filter(|_| !is_done) {
-            // Scan one hash fragment at a time so as not to overshoot.
-            next = shard.store().scan(namespace, slot, at, 1, clock, |entry| entries.push(entry));
+        let clock = shard.clock(slot, now);
+        let mut entries = shard.store().entries_in(namespace, slot, fragment..u32::MAX).peekable();
+        let mut group = SmallVec::<EntryRef<'_>, 2>::new();
+        while let Some(first) = entries.next() {
+            if is_done {
+                return Some(first.fragment());
+            }
+            group.push(first);
+            while let Some(next) = entries.next_if(|next| next.fragment() == first.fragment()) {
+                group.push(next);
+            }
             // A rollback reorders the entries of a fragment, but a replay needs the same reply.
-            entries.sort_unstable_by(|one, other| one.key().cmp(other.key()));
-            count += entries.len() as u64;
-            entries.drain(..).for_each(|entry| is_done |= visit(entry));
+            group.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+            for &entry in group.iter().filter(|entry| !entry.is_expired(clock)) {
+                count += 1;
+                is_done |= visit(entry);
+            }
+            group.clear();
         }
-        next
+        None
     });
     access.record_visits(1 + count);
     rest.flatten().map(|fragment| ScanPosition { slot, fragment })
@@ -288,17 +323,21 @@ pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     let (mut prng, extent, now) = (call.prng(), Extent::of(call), call.now);
     let (mut key, mut used) = (None, Vec::new());
     for attempt in 0..RANDOM_ATTEMPTS_MAX {
-        if attempt == 1 && extent.slot.is_none() {
-            call.access.record_visits(EMPTY_MAX);
-            used = call.access.used_slots_after(extent.namespace, Slot::MIN);
-            used.push(Slot::MIN);
-        }
         let mut below = |count: usize| usize::try_from(prng.below(count as u64)).unwrap_or(0);
-        let chosen = match used.len() {
-            0 => Slot::all().nth(below(SLOTS.into())),
-            count => Some(used[below(count)]),
-        };
-        let slot = extent.slot.or(chosen).unwrap_or_default();
+        let any = Slot::all().nth(below(SLOTS.into())).unwrap_or_default();
+        // The slots of one shard nearly always suffice.
+        if attempt == 0 && extent.slot.is_none() {
+            let list = |shard: &ShardState| {
+                shard.store().used_slots(extent.namespace, Slot::MIN).collect::<Vec<_>>()
+            };
+            used = call.access.read(any, list);
+        } else if attempt == 1 && extent.slot.is_none() {
+            call.access.record_visits((SLOTS / LISTED_PER_VISIT).into());
+            let all = call.access.used_slots(extent.namespace, &(Slot::MIN..=Slot::MAX));
+            used = all.iter().collect();
+        }
+        let chosen = if used.is_empty() { any } else { used[below(used.len())] };
+        let slot = extent.slot.unwrap_or(chosen);
         for fragment in [u32::try_from(below(1 << FRAGMENT_BITS)).unwrap_or(0), 0] {
             walk_slot(
                 call.access,
@@ -384,17 +423,11 @@ fn clear_namespaces(access: &mut Access<'_>, namespaces: Range<u16>, broker: &Br
         is_used
     };
     let used: Vec<NamespaceId> = namespaces.map(NamespaceId).filter(is_used).collect();
-    access.change_each(|shard, slot| {
-        // One member reports the flush to tracking clients even if it removes nothing.
-        if slot == Slot::MIN && used.is_empty() {
-            broker.slot_cleared();
-        }
-        for &namespace in &used {
-            if shard.is_used(namespace, slot) {
-                shard.clear(namespace, slot, now);
-            }
-        }
-    });
+    // One member reports the flush to tracking clients even if it removes nothing.
+    if used.is_empty() {
+        access.visit(Slot::MIN, |_| broker.slot_cleared());
+    }
+    access.clear(&used, now);
 }
 
 /// Returns the ids of the namespaces that a flush clears.

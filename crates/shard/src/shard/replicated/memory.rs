@@ -209,23 +209,23 @@ impl ShardState {
     }
 
     /// Requests evictions from other primaries if memory is full and their data exceeds its share,
-    /// or if nothing else can make a message fit.
-    pub(super) fn request_evictions(&mut self, now: Instant) {
+    /// or if nothing else can make a message fit. Returns whether memory is full.
+    pub(super) fn request_evictions(&mut self, now: Instant) -> bool {
         self.count_roles();
         self.request_spared_evictions(now);
         let shortfall_len = self.shortfall_len(now);
         let (evicted, opened_count) =
             (self.store.work().evicted, self.store.opened_segment_count());
-        let Some(replication) = self.replication_mut() else { return };
+        let Some(replication) = self.replication_mut() else { return false };
         let written_count =
             opened_count - mem::replace(&mut replication.opened_count, opened_count);
         let is_under_pressure = mem::take(&mut replication.is_under_pressure) || shortfall_len > 0;
         if mem::replace(&mut replication.evicted, evicted) == evicted && !is_under_pressure {
-            return;
+            return false;
         }
         let mut halves = self.store.usage_by_role();
         halves.backup_bytes = halves.backup_bytes.saturating_sub(self.store.backup_skew_bytes());
-        let Some(replication) = self.replication_mut() else { return };
+        let Some(replication) = self.replication_mut() else { return false };
         let (primary_slots, backup_slots) = replication.slot_counts.1;
         let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
             / (primary_slots + backup_slots).max(1);
@@ -240,6 +240,7 @@ impl ShardState {
             missing = missing.saturating_sub(len);
         }
         self.send_nominated(nominated, Offer::Unused);
+        true
     }
 
     /// Requests the eviction of large collections in use if their backups fill the memory.

@@ -304,7 +304,7 @@ fn slot_clock_continues_after_failover() {
         "the clock continues from the reported time"
     );
     assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "other slots are unaffected");
-    assert_eq!(to.tick_replication(START), ahead, "the offset is reported");
+    assert_eq!(to.tick_replication(START).clock_offset, ahead, "the offset is reported");
     let mut before = to.clock(slot, START);
     for seconds in 1..400 {
         let now = later(Duration::from_secs(seconds));

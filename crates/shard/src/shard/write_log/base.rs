@@ -61,8 +61,8 @@ impl ShardState {
         };
         let mut tables = Vec::new();
         for namespace in self.store.namespaces().filter(is_logged) {
-            let used = self.slots().zip(self.store.slot_lens(namespace)).filter(|it| it.1 > 0);
-            tables.extend(used.map(|(slot, _)| (namespace, slot)));
+            tables
+                .extend(self.store.used_slots(namespace, Slot::MIN).map(|slot| (namespace, slot)));
         }
         self.log.write_log.base = Some(Cursor { tables, fragment: Some(0), chunked: Vec::new() });
         let has_attempts = self.open_attempts().next().is_some();

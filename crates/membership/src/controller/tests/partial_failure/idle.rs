@@ -6,10 +6,10 @@ use super::World;
 
 const SEEDS: u64 = 24;
 
-/// Runs for 5 ms. Requests, which want leases, keep a busy cluster from skipping ticks.
+/// Runs for 5 ms. The shards of a busy cluster keep it from skipping ticks.
 fn advance(world: &mut World, is_busy: bool) {
-    for view in world.hosts.iter().filter(|_| is_busy).map(|it| it.controller.view()) {
-        view.map.members().for_each(|member| view.leases.want(member));
+    for host in world.hosts.iter_mut().filter(|_| is_busy) {
+        host.controller.note_shard_work(world.now);
     }
     world.run(5);
 }
@@ -37,6 +37,23 @@ fn periodic_check_for_silent_peers_leaves_a_cluster_idle() {
         assert!(world.hosts.iter().all(|it| !would_stall_round(it.controller.view(), world.now)));
         world.run(100);
         assert!(world.hosts.iter().all(|it| it.controller.idle_until().is_some()));
+    }
+}
+
+#[test]
+fn requests_leave_a_cluster_idle_and_find_their_leases() {
+    let mut world = World::new(0, 3);
+    world.run(5000);
+    for _ in 0..400 {
+        for host in &world.hosts {
+            let view = host.controller.view();
+            for member in view.map.members().filter(|member| *member != view.me) {
+                assert!(view.leases.held_until(member).since(world.now).as_millis() >= 175);
+                view.leases.want(member);
+            }
+            assert!(host.controller.idle_until().is_some());
+        }
+        world.run(5);
     }
 }
 
