@@ -442,7 +442,9 @@ impl Table {
     pub(crate) fn shrunk_len(&self, fragment: u32) -> Option<usize> {
         match &self.parts {
             TableStorage::Many(split) if split.len < MERGE_LEN => Some(split.len),
-            TableStorage::One(_) | TableStorage::Many(_) => self.part(fragment).1.shrunk_len(),
+            TableStorage::One(_) | TableStorage::Many(_) => {
+                self.part(fragment).1.shrunk_len(fragment)
+            }
         }
     }
 
@@ -460,7 +462,7 @@ impl Table {
                 shape: RebuildKind::Merge(plan),
             });
         }
-        let plan = self.part(fragment).1.plan_shrinking()?;
+        let plan = self.part(fragment).1.plan_shrinking(fragment)?;
         Some(RebuildPlan { fragment, charge: plan.charge(), shape: RebuildKind::Part(plan) })
     }
 

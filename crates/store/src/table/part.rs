@@ -16,6 +16,8 @@ const ALLOC_CHARGE: u64 = 16;
 /// Number of entries compared at once. Nearly all entries are closer than this to their home
 /// position.
 const GROUP_LEN: usize = 4;
+/// Number of positions whose load decides whether a part shrinks. A run this long is still cheap.
+const SAMPLE_LEN: usize = 512;
 /// Depth at which a part no longer splits, because its entries already share nearly all fragment
 /// bits.
 const DEPTH_MAX: u32 = 20;
@@ -254,23 +256,35 @@ impl Part {
 
     /// Returns a lower bound on the positions after shrinking, or `None` if the part is not
     /// oversized. O(1).
-    pub(super) fn shrunk_len(&self) -> Option<usize> {
-        self.shrunk_cap().map(|cap| cap as usize)
+    pub(super) fn shrunk_len(&self, removed: u32) -> Option<usize> {
+        self.shrunk_cap(removed).map(|cap| cap as usize)
     }
 
     /// Plans a smaller part, if this one is oversized.
-    pub(super) fn plan_shrinking(&self) -> Option<PartPlan> {
-        self.shrunk_cap().map(|cap| self.plan(cap, None))
+    pub(super) fn plan_shrinking(&self, removed: u32) -> Option<PartPlan> {
+        self.shrunk_cap(removed).map(|cap| self.plan(cap, None))
     }
 
     /// Returns the smallest lower capacity that the part would not soon outgrow, if any. Entry
     /// counts fluctuate, and a part should not stay large because of a brief peak.
-    fn shrunk_cap(&self) -> Option<u32> {
+    /// `removed` is the fragment of the last removal.
+    fn shrunk_cap(&self, removed: u32) -> Option<u32> {
         // Leave a few spare positions, or a fluctuating entry count would cause constant rebuilds.
         let spare = 2 + (self.len() / 16).min(6);
         let is_ample = |cap: &u32| (self.len() + spare) * 32 <= cap * 27;
         let smaller = |cap: &u32| (*cap > 2).then(|| cap_before(*cap)).filter(is_ample);
-        core::iter::successors(smaller(&self.cap), smaller).last()
+        let cap = core::iter::successors(smaller(&self.cap), smaller).last()?;
+        self.fits_after(removed, cap).then_some(cap)
+    }
+
+    /// Returns whether the entries just after `fragment` would fit their share of `cap` positions.
+    /// A client that deletes in scan order leaves those as dense as before. In a smaller part they
+    /// would form one run, which every lookup and removal has to cross.
+    fn fits_after(&self, fragment: u32, cap: u32) -> bool {
+        let rest = self.entries.get(self.home(fragment)..).unwrap_or_default();
+        let Some(sample) = rest.first_chunk::<SAMPLE_LEN>() else { return true };
+        let count = sample.iter().filter(|entry| entry.load(Relaxed) != 0).count() as u64;
+        16 * count * u64::from(self.cap) <= 15 * SAMPLE_LEN as u64 * u64::from(cap)
     }
 
     fn plan(&self, cap: u32, more: Option<u32>) -> PartPlan {

@@ -572,18 +572,18 @@ fn shrunk_len_is_a_lower_bound_on_the_shrink_plan() {
     let mut table = crate::table::Table::default();
     let location = crate::table::Location::new(1, 0);
     for fragment in 0..1000 {
-        while !table.has_capacity(fragment << 15) {
-            let plan = table.plan_growth(fragment << 15);
+        while !table.has_capacity(fragment << 16) {
+            let plan = table.plan_growth(fragment << 16);
             table.rebuild(plan);
         }
-        assert!(table.insert(crate::table::TableEntry::new(fragment << 15, 0, location)));
+        assert!(table.insert(crate::table::TableEntry::new(fragment << 16, 0, location)));
     }
     let mut plans = 0;
     for fragment in 0..1000 {
-        let (idx, _) = table.find(fragment << 15, |_| true).expect("the entry exists");
+        let (idx, _) = table.find(fragment << 16, |_| true).expect("the entry exists");
         table.remove(idx);
         let (lower_bound, plan) =
-            (table.shrunk_len(fragment << 15), table.plan_shrinking(fragment << 15));
+            (table.shrunk_len(fragment << 16), table.plan_shrinking(fragment << 16));
         assert_eq!(lower_bound.is_some(), plan.is_some());
         if let (Some(lower_bound), Some(plan)) = (lower_bound, plan) {
             assert!(lower_bound <= plan.positions() && 8 * lower_bound as u64 <= plan.charge());
@@ -609,4 +609,24 @@ fn new_namespace_is_rejected_at_the_directory_limit() {
     }
     assert_eq!(made, 7, "half of 8 MiB fits 7 directories of 512 KiB plus metadata");
     assert_eq!(fixture.shard.work().evicted, 0);
+}
+
+#[test]
+fn removal_in_scan_order_does_not_crowd_the_remaining_entries() {
+    const COUNT: u32 = 20_000;
+    let fragments = (0..COUNT).map(|idx| idx * ((1 << crate::hash::FRAGMENT_BITS) / COUNT));
+    let mut table = crate::table::Table::default();
+    table.rebuild(table.plan_reserve(0, COUNT.into()).expect("the table is empty"));
+    let location = crate::table::Location::new(1, 0);
+    for fragment in fragments.clone() {
+        assert!(table.insert(crate::table::TableEntry::new(fragment, 0, location)));
+    }
+    for fragment in fragments {
+        let (idx, _) = table.find(fragment, |_| true).expect("the entry exists");
+        table.remove(idx);
+        table.plan_shrinking(fragment).into_iter().for_each(|plan| _ = table.rebuild(plan));
+        // The remaining entries are as close together as at first, so they need as many positions.
+        assert!(table.len() < 1000 || table.charge() >= 8 * u64::from(COUNT), "{}", table.len());
+    }
+    assert!(table.charge() < 1000, "the table shrinks in the end");
 }
