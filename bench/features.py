@@ -185,7 +185,7 @@ def start_ringhold(stack: contextlib.ExitStack, exe: str, count: int, is_logged:
 def start_valkey(stack: contextlib.ExitStack, count: int, is_logged: bool) -> Servers:
     """Starts a primary, and a replica if `count` is above one."""
     ports = [free_port() for _ in range(min(count, 2))]
-    pids = []
+    pids: list[int] = []
     for port in ports:
         args = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", "", "--repl-diskless-sync-delay", "0"]
         args += ["--dir", stack.enter_context(tempfile.TemporaryDirectory()), "--appendonly", "yes" if is_logged else "no"]
