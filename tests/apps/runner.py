@@ -21,8 +21,8 @@ INTERPRETERS = {
     ".py": [sys.executable],
     ".rb": ["ruby", "-W0"],
 }
-# A scenario gets the listener of the first of these variables that it names.
-PORT_VARIABLES = {"MEMCACHED_PORT": "memcached", "HTTP_PORT": "http", "PORT": "resp"}
+# A scenario gets the listener of the first of these variables that it names, or else PORT.
+PORT_VARIABLES = {"MEMCACHED_PORT": "memcached", "HTTP_PORT": "http"}
 # This only ends a scenario that hangs. The longest one takes minutes on a busy host.
 SCENARIO_SECONDS_MAX = 900
 # The quick run kills a node only under these scenarios.
@@ -44,7 +44,8 @@ def run(name: str, node: AppNode, before_request: Callable[[], None] = lambda: N
     node.send('CONFIG SET notify-keyspace-events ""')
     file = SCENARIOS[name]
     source = file.read_text()
-    variable, listener = next(pair for pair in PORT_VARIABLES.items() if pair[0] in source)
+    named = (pair for pair in PORT_VARIABLES.items() if pair[0] in source)
+    variable, listener = next(named, ("PORT", "resp"))
     with contextlib.closing(Relay(node, listener, before_request)) as relay:
         result = subprocess.run(
             ["timeout", str(SCENARIO_SECONDS_MAX), *INTERPRETERS[file.suffix], str(file)],

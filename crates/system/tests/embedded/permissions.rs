@@ -44,7 +44,11 @@ fn assert_refused(node: &Node, user: &str, command: &Command, args: &[&str], scr
     }
     let body = json!({ "command": args }).to_string();
     let (status, text) = request(&mut http(node), user, "POST /v1/commands", &body);
-    assert!(status == 403 || text.contains("needs-connection"), "{args:?}: {text}");
+    let needs_connection = text.contains("needs-connection");
+    assert!(status == 403 || needs_connection, "{args:?}: {text}");
+    let body = json!(args).to_string();
+    let (status, text) = request(&mut http(node), user, "POST /v1/upstash", &body);
+    assert_eq!(status, if needs_connection { 400 } else { 403 }, "{args:?}: {text}");
     if command.group == Group::Transactions {
         return;
     }
@@ -118,6 +122,7 @@ fn permission_of(route: &Route) -> Option<&'static str> {
     Some(match (&*route.method, path.trim_start_matches("/v1")) {
         ("get", "/" | "/livez" | "/readyz" | "/cluster" | "/changes") => return None,
         ("post", "/batch" | "/commands") => return None,
+        (_, path) if path.starts_with("/upstash") => return None,
         ("get" | "head", "/keys/{key}") => "get",
         ("put", "/keys/{key}") | (_, "/keys/{key}:fill-lease") => "set",
         ("delete", "/keys/{key}") => "del",
