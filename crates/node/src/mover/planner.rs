@@ -38,6 +38,9 @@ pub(super) struct Planner {
     proposal: Option<(MapIdx, ColocationChange)>,
     propose_at: Instant,
     gap: Gap,
+    /// When this namespace was last seen in a round. Its backoff counts from then, because the
+    /// rounds of others could otherwise keep a full home waiting.
+    moved_at: Instant,
     /// Since when the rules in force have differed from the wanted ones.
     unsettled_since: Option<Instant>,
     /// The other node with most of the home's clients, and since when.
@@ -105,6 +108,7 @@ impl Planner {
         // The policy goes on while no round can begin, because only it notices an overflow.
         if map.colocations().round.as_ref().is_some_and(|it| it.namespace == namespace) {
             self.is_indexing = false;
+            self.moved_at = now;
             return None;
         }
         let home = &Home { namespace, ctx };
@@ -202,13 +206,11 @@ impl Planner {
         let is_cleared = !step.is_inbound()
             && home.size().key_count == 0
             && home.ctx.view.map.running_job().is_some_and(|it| it.kind == JobKind::Restore);
+        let has_paused = self.gap.has_lasted(PAUSE_MIN, now) && now.since(self.moved_at) >= pause;
         let is_loading = home.ctx.node.loading.is_active() && !is_cleared;
-        (!awaits_scan && !self.is_indexing && self.gap.has_lasted(pause, now) && !is_loading).then(
-            || ColocationChange::Begin {
-                as_of,
-                slot_count: home.slots_per_round(&step) >> halvings,
-            },
-        )
+        (!awaits_scan && !self.is_indexing && has_paused && !is_loading).then(|| {
+            ColocationChange::Begin { as_of, slot_count: home.slots_per_round(&step) >> halvings }
+        })
     }
 
     /// Returns the node that should get the home before `change` gathers the namespace. It is the
