@@ -69,8 +69,6 @@ use crate::testing::coverage::mark;
 pub(crate) const ELECTION_TICKS: std::ops::Range<usize> = 25..50;
 /// Interval between a leader's heartbeats, in ticks.
 pub(crate) const HEARTBEAT_TICKS: usize = 5;
-/// Duration of a tick, in milliseconds.
-pub const TICK_MS: u64 = 10;
 /// Maximum size of the commands in one entry, in bytes. Larger proposals are rejected, and the
 /// caller must split them.
 pub(crate) const ENTRY_LEN_MAX: usize = 1 << 20;
@@ -425,7 +423,7 @@ impl MetaLog {
         }
     }
 
-    /// Advances time by [`TICK_MS`].
+    /// Advances time by [`TICK_MS`](crate::timing::TICK_MS).
     ///
     /// # Panics
     ///

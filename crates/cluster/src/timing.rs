@@ -2,6 +2,8 @@
 
 use ringhold_types::time::Duration;
 
+/// The shortest interval between two ticks, in milliseconds.
+pub const TICK_MS: u64 = 10;
 /// Interval between heartbeats to a peer.
 pub const HEARTBEAT_PERIOD: Duration = Duration::from_millis(50);
 /// Maximum difference between the rates of two clocks, in thousandths.

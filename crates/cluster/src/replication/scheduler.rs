@@ -6,7 +6,7 @@ mod tests;
 
 use ringhold_types::time::Instant;
 
-use crate::meta::TICK_MS;
+use crate::timing::TICK_MS;
 
 /// Slots that are only waiting are polled once in this many ticks.
 const POLL_PERIOD_TICKS: usize = 5;

@@ -7,8 +7,7 @@
 //! before any timeout, so a failover takes no longer.
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::meta::TICK_MS;
-use ringhold_cluster::timing::HEARTBEAT_PERIOD;
+use ringhold_cluster::timing::{HEARTBEAT_PERIOD, TICK_MS};
 use ringhold_types::time::{Duration, Instant};
 
 use super::leader_tracker::LEADER_TIMEOUT;
