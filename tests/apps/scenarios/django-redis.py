@@ -21,6 +21,7 @@ assert cache.get_or_set("late", lambda: "made", 60) == "made" == cache.get_or_se
 many = {f"row{i}": i for i in range(50)}
 cache.set_many(many, 60)
 assert cache.get_many(list(many)) == many
-assert sorted(cache.keys("row*")) == sorted(cache.iter_keys("row*")) == sorted(many)
-assert cache.delete_pattern("row*") == 50
+# The library counts what SCAN returns, which may be a key twice.
+assert sorted(cache.keys("row*")) == sorted(set(cache.iter_keys("row*"))) == sorted(many)
+assert cache.delete_pattern("row*") >= 50 and cache.keys("row*") == []
 assert cache.get("row7") is None and cache.get("page") == [1, 2]
