@@ -537,7 +537,7 @@ impl Replicas {
     }
 
     /// Runs timed work: ends fences, retransmits operations and starts transfers. Call this every
-    /// 10 ms while [`Self::needs_ticks`], and otherwise every 50 ms.
+    /// 10 ms while [`Self::needs_ticks`], and otherwise every 100 ms.
     pub fn tick(&mut self, now: Instant, store: &mut impl SlotStore, out: &mut Outbox) {
         self.ack_latencies.excuse_busy(now, &self.view);
         self.ack_latencies.classify(now);

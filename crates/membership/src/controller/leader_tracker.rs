@@ -16,8 +16,9 @@ use super::{Controller, Destination, Output, RETRY_INTERVAL, send};
 /// Number of recent metadata heartbeats whose send times are kept.
 const META_SENT_MAX: usize = 64;
 /// Time without an acknowledgment from the leader after which a node asks its peers for the current
-/// leader.
-pub(super) const LEADER_TIMEOUT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
+/// leader. An idle node's heartbeat waits for its own tick and then for the leader's, up to two
+/// periods each.
+pub(super) const LEADER_TIMEOUT: Duration = HEARTBEAT_PERIOD.saturating_mul(5);
 /// Time without a leader after which a small cluster, too, asks less often. An election takes less.
 const URGENT_TIME: Duration = Duration::from_secs(2);
 

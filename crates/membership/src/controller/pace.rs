@@ -1,12 +1,13 @@
 //! Lets a node skip ticks: any member of a small cluster while it is idle, and the observers of a
 //! large cluster also while they are overloaded (docs/design/scaling.md).
 //!
-//! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together. An
-//! idle node ticks once per heartbeat. Requests whose replication is prompt need no tick, so they
-//! leave a small cluster idle. A node stops being idle at the first late reply, which is long
-//! before any timeout, so a failover takes no longer.
+//! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together.
+//! Requests whose replication is prompt need no tick, so they leave a small cluster idle. Its
+//! members then tick once per heartbeat period, and half as often without requests. A node stops
+//! being idle at the first late reply, which is long before any timeout.
 
 use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::detector::HeartbeatMessage;
 use ringhold_cluster::timing::{HEARTBEAT_PERIOD, TICK_MS};
 use ringhold_types::time::{Duration, Instant};
 
@@ -20,20 +21,22 @@ const IDLE_AFTER: Duration = Duration::from_millis(500);
 const SLACK_DIVISOR: u32 = 20;
 /// Maximum interval between ticks, at which leases are still renewed in time.
 const PERIOD_MAX: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
-/// A peer is late if it has answered no heartbeat that was sent within this time.
-const LATE_AFTER: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
 
 /// The schedule of the next tick.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// When this node last had work that a tick continues.
     pub(super) busy_at: Instant,
+    /// When a request last depended on a peer.
+    used_at: Instant,
     ticked_at: Instant,
     /// The interval between ticks while requests depend on peers, while the node is otherwise busy,
     /// and while it is idle.
     period_min: Duration,
     period_busy: Duration,
     period_idle: Duration,
+    /// The time between the last two ticks, within the bounds of an idle period.
+    period_last: Duration,
     /// Whether this member of a small cluster was idle before the last tick, and after it.
     was_idle: bool,
     is_idle: bool,
@@ -96,6 +99,17 @@ impl Controller {
         if is_work {
             self.pace.busy_at = now;
         }
+        if let Input::Heard { .. } = input {
+            self.pace.used_at = now;
+        }
+        // The members then tick together, and share the wake-ups for requests and replies.
+        if let Input::Received { control: Control::Beat { beat }, .. } = input
+            && matches!(beat, HeartbeatMessage::Request { .. })
+            && self.pace.is_idle
+            && now.since(self.pace.ticked_at) >= HEARTBEAT_PERIOD
+        {
+            self.pace.period_idle = HEARTBEAT_PERIOD;
+        }
     }
 
     /// Ends the idle state, because a shard has work that ticks continue.
@@ -108,7 +122,7 @@ impl Controller {
     /// Returns the number of ticks that the log is owed, whose timeouts count ticks. A stall of
     /// this process is not made up for.
     pub(super) fn log_tick_count(&self, now: Instant) -> u128 {
-        let elapsed = now.since(self.log_ticked_at).clamp(TICK, HEARTBEAT_PERIOD);
+        let elapsed = now.since(self.log_ticked_at).min(self.pace.period_last).max(TICK);
         if self.pace.was_idle { elapsed.as_nanos() / TICK.as_nanos() } else { 1 }
     }
 
@@ -116,7 +130,12 @@ impl Controller {
     fn is_calm(&self, now: Instant) -> bool {
         self.leader.is_some()
             && now.since(self.meta_acked_at) <= LEADER_TIMEOUT
-            && self.heartbeats.overdue(now, LATE_AFTER).next().is_none()
+            && self
+                .heartbeats
+                .overdue(now, self.pace.period_last + HEARTBEAT_PERIOD)
+                .next()
+                .is_none()
+            && self.echoes().all(|(_, echo)| echo.round_trip <= HEARTBEAT_PERIOD)
             && self.relayed.is_empty()
             && self.is_quiescent()
     }
@@ -125,8 +144,8 @@ impl Controller {
     #[must_use]
     pub fn is_tick_due(&self, now: Instant) -> bool {
         let elapsed = now.since(self.pace.ticked_at);
-        let is_wanted = !self.pace.is_idle && self.view.leases.is_any_wanted();
-        elapsed >= self.pace.period() || elapsed >= self.pace.period_min && is_wanted
+        let period_used = if self.pace.is_idle { HEARTBEAT_PERIOD } else { self.pace.period_min };
+        elapsed >= self.pace.period() || elapsed >= period_used && self.view.leases.is_any_wanted()
     }
 
     /// Returns the time after a tick before which no other one is due.
@@ -139,13 +158,19 @@ impl Controller {
     pub(super) fn update_pace(&mut self, now: Instant) {
         self.overload.tick(now, self.pace.period_idle.max(TICK));
         let is_small = !self.map.is_large();
-        let has_work = if is_small { !self.is_calm(now) } else { self.view.leases.is_any_wanted() };
+        self.pace.period_last = now.since(self.pace.ticked_at).clamp(HEARTBEAT_PERIOD, PERIOD_MAX);
+        let is_used = self.view.leases.is_any_wanted();
+        if is_used {
+            self.pace.used_at = now;
+        }
+        let has_work = if is_small { !self.is_calm(now) } else { is_used };
         if has_work || !self.reported_suspects.is_empty() {
             self.pace.busy_at = now;
         }
         let slowed = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);
+        let is_unused = now.since(self.pace.used_at) >= IDLE_AFTER;
         let [period_min, period_busy, period_idle] = if is_small {
-            [Duration::ZERO, Duration::ZERO, HEARTBEAT_PERIOD]
+            [Duration::ZERO, Duration::ZERO, if is_unused { PERIOD_MAX } else { HEARTBEAT_PERIOD }]
         } else if self.log.is_some() {
             [Duration::ZERO; 3]
         } else if self.monitoring.on_demand().next().is_none() {
@@ -153,16 +178,14 @@ impl Controller {
         } else {
             [slowed, slowed.max(HEARTBEAT_PERIOD), PERIOD_MAX]
         };
-        let Pace { busy_at, is_idle: was_idle, .. } = self.pace;
-        let is_idle = is_small && now.since(busy_at) >= IDLE_AFTER;
         self.pace = Pace {
-            busy_at,
             ticked_at: now,
             period_min,
             period_busy,
             period_idle,
-            was_idle,
-            is_idle,
+            was_idle: self.pace.is_idle,
+            is_idle: is_small && now.since(self.pace.busy_at) >= IDLE_AFTER,
+            ..self.pace
         };
     }
 }

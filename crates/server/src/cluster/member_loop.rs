@@ -260,7 +260,8 @@ impl MemberLoop {
         if let Some(report) = self.load_reporter.as_ref().and_then(LoadReporter::take) {
             self.step(Input::Load { report });
         }
-        if is_tick_due {
+        // A peer's heartbeat may have brought the tick forward.
+        if is_tick_due || is_time && self.machine.controller().is_tick_due(now.instant) {
             self.tick(now);
         }
         self.transfer(now);

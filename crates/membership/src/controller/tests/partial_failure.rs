@@ -327,7 +327,10 @@ impl World {
         let member = self.hosts[victim].controller.me().expect("the host is registered");
         for host in (0..self.hosts.len()).filter(|_| is_process_only) {
             if !self.cut.contains(&(victim, host)) {
-                self.schedule(MS, host, Event::Input(Input::Refused { member }));
+                // A peer dials again only after it has read the connection to its end.
+                let last = self.last_delivery.get(&(victim, host)).copied().unwrap_or_default();
+                let delay = u64::try_from(last.since(self.now).as_nanos()).expect("it is short");
+                self.schedule(delay + MS, host, Event::Input(Input::Refused { member }));
             }
         }
     }
