@@ -442,9 +442,7 @@ impl Table {
     pub(crate) fn shrunk_len(&self, fragment: u32) -> Option<usize> {
         match &self.parts {
             TableStorage::Many(split) if split.len < MERGE_LEN => Some(split.len),
-            TableStorage::One(_) | TableStorage::Many(_) => {
-                self.part(fragment).1.shrunk_len(fragment)
-            }
+            TableStorage::One(_) | TableStorage::Many(_) => self.part(fragment).1.shrunk_len(),
         }
     }
 
@@ -462,7 +460,7 @@ impl Table {
                 shape: RebuildKind::Merge(plan),
             });
         }
-        let plan = self.part(fragment).1.plan_shrinking(fragment)?;
+        let plan = self.part(fragment).1.plan_shrinking()?;
         Some(RebuildPlan { fragment, charge: plan.charge(), shape: RebuildKind::Part(plan) })
     }
 

@@ -472,9 +472,11 @@ impl Shard {
             && key.len() <= KEY_LEN_MAX
             && !store.may_compress(value)
             && context.geometry.is_inline(len)
-            && store.fits_open_segment(segment, len)
-            && store.tables[table_idx].has_capacity(key_hash.fragment());
-        if !fits || store.find(table_idx, key_hash, key).is_some() {
+            && store.fits_open_segment(segment, len);
+        if !fits
+            || store.find(table_idx, key_hash, key).is_some()
+            || !store.tables[table_idx].has_capacity(key_hash.fragment())
+        {
             return None;
         }
         context.begin_call();

@@ -256,35 +256,37 @@ impl Part {
 
     /// Returns a lower bound on the positions after shrinking, or `None` if the part is not
     /// oversized. O(1).
-    pub(super) fn shrunk_len(&self, removed: u32) -> Option<usize> {
-        self.shrunk_cap(removed).map(|cap| cap as usize)
+    pub(super) fn shrunk_len(&self) -> Option<usize> {
+        self.shrunk_cap().map(|cap| cap as usize)
     }
 
     /// Plans a smaller part, if this one is oversized.
-    pub(super) fn plan_shrinking(&self, removed: u32) -> Option<PartPlan> {
-        self.shrunk_cap(removed).map(|cap| self.plan(cap, None))
+    pub(super) fn plan_shrinking(&self) -> Option<PartPlan> {
+        self.shrunk_cap().map(|cap| self.plan(cap, None))
     }
 
     /// Returns the smallest lower capacity that the part would not soon outgrow, if any. Entry
     /// counts fluctuate, and a part should not stay large because of a brief peak.
-    /// `removed` is the fragment of the last removal.
-    fn shrunk_cap(&self, removed: u32) -> Option<u32> {
+    fn shrunk_cap(&self) -> Option<u32> {
         // Leave a few spare positions, or a fluctuating entry count would cause constant rebuilds.
         let spare = 2 + (self.len() / 16).min(6);
         let is_ample = |cap: &u32| (self.len() + spare) * 32 <= cap * 27;
         let smaller = |cap: &u32| (*cap > 2).then(|| cap_before(*cap)).filter(is_ample);
         let cap = core::iter::successors(smaller(&self.cap), smaller).last()?;
-        self.fits_after(removed, cap).then_some(cap)
+        self.is_spread_for(cap).then_some(cap)
     }
 
-    /// Returns whether the entries just after `fragment` would fit their share of `cap` positions.
-    /// A client that deletes in scan order leaves those as dense as before. In a smaller part they
-    /// would form one run, which every lookup and removal has to cross.
-    fn fits_after(&self, fragment: u32, cap: u32) -> bool {
-        let rest = self.entries.get(self.home(fragment)..).unwrap_or_default();
-        let Some(sample) = rest.first_chunk::<SAMPLE_LEN>() else { return true };
-        let count = sample.iter().filter(|entry| entry.load(Relaxed) != 0).count() as u64;
-        16 * count * u64::from(self.cap) <= 15 * SAMPLE_LEN as u64 * u64::from(cap)
+    /// Returns whether the entries at both ends would fit their share of `cap` positions. A client
+    /// that deletes in about the order of a scan leaves one end as dense as before. In a smaller
+    /// part its entries would form one run, which every lookup and removal has to cross.
+    fn is_spread_for(&self, cap: u32) -> bool {
+        let homes = &self.entries[..self.cap as usize];
+        let fits = |sample: &[AtomicU64; SAMPLE_LEN]| {
+            let count = sample.iter().filter(|entry| entry.load(Relaxed) != 0).count() as u64;
+            16 * count * u64::from(self.cap) <= 15 * SAMPLE_LEN as u64 * u64::from(cap)
+        };
+        self.len() as usize <= SAMPLE_LEN
+            || homes.last_chunk().is_none_or(fits) && homes.first_chunk().is_none_or(fits)
     }
 
     fn plan(&self, cap: u32, more: Option<u32>) -> PartPlan {

@@ -613,8 +613,14 @@ fn new_namespace_is_rejected_at_the_directory_limit() {
 
 #[test]
 fn removal_in_scan_order_does_not_crowd_the_remaining_entries() {
+    remove_in_order(|idx| idx);
+    remove_in_order(|idx| 19_999 - idx);
+    remove_in_order(|idx| idx / 500 * 500 + idx * 7 % 500);
+}
+
+fn remove_in_order(order: fn(u32) -> u32) {
     const COUNT: u32 = 20_000;
-    let fragments = (0..COUNT).map(|idx| idx * ((1 << crate::hash::FRAGMENT_BITS) / COUNT));
+    let fragments = (0..COUNT).map(|idx| order(idx) * ((1 << crate::hash::FRAGMENT_BITS) / COUNT));
     let mut table = crate::table::Table::default();
     table.rebuild(table.plan_reserve(0, COUNT.into()).expect("the table is empty"));
     let location = crate::table::Location::new(1, 0);
