@@ -249,7 +249,7 @@ pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
         for entry in page.keys.iter().take(left) {
             left -= 1;
             text += &match &entry.key {
-                _ if args.client.json => entry.json.to_string(),
+                _ if args.client.json => serde_json::to_string(entry)?,
                 Some(key) => line(key).into_owned(),
                 None => line_of_base64(entry.key_b64.as_deref().unwrap_or_default()),
             };

@@ -54,7 +54,7 @@ pub struct Namespace {
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct KeyPage {
-    pub keys: Vec<Verbatim<KeyField>>,
+    pub keys: Vec<KeyField>,
     pub next: Option<String>,
 }
 

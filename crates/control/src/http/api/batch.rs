@@ -15,7 +15,6 @@ use ringhold_wire::http::response;
 use schemars::JsonSchema;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 use crate::admin::json::{Scalar, parse_json};
 use crate::admin::problem::Problem;
@@ -314,7 +313,7 @@ fn result_json(head: &response::Head<'_>, body: &[u8]) -> String {
         let separator = if json.is_empty() { "{\"" } else { ",\"" };
         json.extend([separator, name, "\":", value]);
     };
-    let quoted = |text: &str| Value::from(text).to_string();
+    let quoted = |text: &str| serde_json::to_string(text).expect("a string is valid JSON");
     let field = |name| std::str::from_utf8(head.field(name)?).ok();
     match head.status {
         200 => {

@@ -22,7 +22,7 @@ use super::cluster_keys::{clear_cluster_keys, cluster_key_page};
 use super::operations::{Operation, Subject};
 use crate::admin::problem::Problem;
 use crate::http::query::Query;
-use crate::http::routes::{Call, Reply, State, json_reply};
+use crate::http::routes::{Call, Reply, State, text_reply};
 use crate::http::server::long_uri;
 use crate::http::server::read_body::ReceivedBody;
 use ringhold_client::bodies::{KeyField, KeyPage};
@@ -197,9 +197,11 @@ async fn run_clear(state: Arc<State>, operation: Arc<Operation>, id: NamespaceId
 
 /// Builds the response for a page of keys, with the cursor of the next page.
 fn page(keys: &[Vec<u8>], next: Option<ScanCursor>) -> Reply {
-    let keys = keys.iter().map(|key| KeyField::of(key).into()).collect();
+    let keys = keys.iter().map(|key| KeyField::of(key)).collect();
     let next = next.map(|place| place.number().to_string());
-    json_reply(&KeyPage { keys, next })
+    // `json_reply` would build a `Value` for each key.
+    let json = serde_json::to_string(&KeyPage { keys, next }).expect("a page has only strings");
+    text_reply("application/json", json + "\n")
 }
 
 /// Returns how long a fill lease request is willing to wait for another client's fill.

@@ -3,6 +3,7 @@
 //! The page is read with ordinary commands while the shard stays locked. They return one element
 //! at a time, so that a page of large elements can end early.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ringhold_request::args::Args;
@@ -59,7 +60,8 @@ pub(super) fn read(
     let mut state = ConnectionState::new(Arc::new(record));
     (state.namespace, state.is_no_touch) = (key.namespace, true);
     let (node, counts, out) = (response.node, Counts::default(), Output::default());
-    let mut reader = Reader { node, access, now, key: key.bytes, state, counts, out };
+    let command = (Vec::new(), Vec::new());
+    let mut reader = Reader { node, access, now, key: key.bytes, state, counts, command, out };
     let Some((kind, length)) = kind.and_then(|kind| Some((kind, reader.length(kind)?))) else {
         response.is_hit = Some(false);
         return response.not_found();
@@ -98,6 +100,8 @@ struct Reader<'a, 'c> {
     state: ConnectionState,
     /// Discarded: the whole page counts as one read.
     counts: Counts,
+    /// The bytes of the last command and the ranges of its arguments, kept for their capacity.
+    command: (Vec<u8>, Vec<Range<usize>>),
     out: Output,
 }
 
@@ -165,7 +169,9 @@ impl Reader<'_, '_> {
 
     /// Runs a command with the key and `options`. Returns its reply, or `None` if it fails.
     fn run(&mut self, id: CommandId, options: &[&str]) -> Option<impl Iterator<Item = Item<'_>>> {
-        let (mut input, mut ranges) = (Vec::new(), Vec::new());
+        let (input, ranges) = &mut self.command;
+        input.clear();
+        ranges.clear();
         let start = [id.command().name.as_bytes(), self.key];
         for arg in start.into_iter().chain(options.iter().map(|it| it.as_bytes())) {
             ranges.push(input.len()..input.len() + arg.len());
@@ -177,7 +183,7 @@ impl Reader<'_, '_> {
             state: &mut self.state,
             access: self.access,
             now: self.now,
-            args: Args { input: &input, ranges: &ranges },
+            args: Args { input, ranges },
             large: &mut [],
             diversion: None,
             located: None,
