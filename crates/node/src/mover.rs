@@ -18,6 +18,7 @@ use ringhold_cluster::failover::neighbors::{is_failed_over, permanent_peers};
 use ringhold_cluster::map::colocation::{ColocationChange, Obstacle, Phase, Round};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_shard::intents::NamespaceSet;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -232,7 +233,7 @@ impl Task {
     fn advance(&mut self, round: &Round, ctx: &mut Context<'_>) -> bool {
         let Round { namespace, phase_id, .. } = *round;
         self.work = Work::Done(match &mut self.work {
-            Work::Drain if ctx.node.drains.are_done(phase_id) || without(Rule::VoteAfterDrain) => {
+            Work::Drain if is_drained(round, ctx) || without(Rule::VoteAfterDrain) => {
                 vote(round, 0, ctx)
             }
             Work::Drain | Work::Done(_) => return false,
@@ -258,6 +259,16 @@ impl Task {
         });
         false
     }
+}
+
+/// Returns whether no request is left that the round would abort. A program with a fence may take
+/// longer than the pause between two rounds, so it could otherwise never commit.
+fn is_drained(round: &Round, ctx: &Context<'_>) -> bool {
+    let is_fenced = || {
+        let shard = ctx.shard_of(Slot::home_of(round.namespace));
+        shard.fence_over(|| NamespaceSet::of(round.namespace)).is_some()
+    };
+    ctx.node.drains.are_done(round.phase_id) && !is_fenced()
 }
 
 fn vote(round: &Round, version: u64, ctx: &Context<'_>) -> ColocationChange {

@@ -211,6 +211,23 @@ fn transaction_on_other_keys_commits_across_a_switch() {
 }
 
 #[test]
+fn round_waits_for_a_program_on_all_keys() {
+    let mut it = Move::begin(0);
+    let command = encode_args(&[b"FLUSHDB"]).into();
+    let query = Query { namespace: NAMESPACE, command, skipped: Vec::new(), nonce: 0 };
+    let id = AttemptId {
+        anchor: Slot::MIN,
+        coordinator: Default::default(),
+        number: 1,
+        pop_epoch: None,
+    };
+    it.fixture.request(2, &Step::Read { id, since_us: 0, is_alone: true }.request(&[query]));
+    assert!(!it.work(Fixture::acknowledge));
+    it.fixture.request(3, &Step::Finish { id }.request(&[]));
+    assert!(it.work(Fixture::acknowledge));
+}
+
+#[test]
 fn growth_of_a_home_is_limited_only_while_it_has_a_learned_rule() {
     let (fixture, driver) = (Fixture::new(), LayoutDriver::default());
     let mut it = Move { fixture, driver, key: Vec::new() };
