@@ -7,8 +7,8 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::failover::arbiter::FRESH;
-use crate::map::Map;
 use crate::map::command::Command;
+use crate::map::{Map, SlotConfig};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::META_DEAD;
@@ -135,12 +135,14 @@ impl DeadNodeDetector {
         }
         let is_responsive = |member| now.since(since(member)) <= FRESH;
         let may_be_stalled = |it| !exited.contains(&it) && !self.claimed_at.contains_key(&it);
-        // Silence does not prove that the entries are gone.
+        // Silence does not prove that the entries are gone. If the log of a restarted node turns
+        // out to be unusable, the slot waits for the member's own.
         let is_irreplaceable = |&mut member: &mut Member| {
             map.has_protected_entries(member)
                 && may_be_stalled(member)
                 && !map.is_stopped(member.node)
-                && has_last_replica(map, member, is_responsive)
+                && last_replicas(map, member, is_responsive)
+                    .any(|config| !(map.has_returned_log(config) && map.logs_promptly(member)))
         };
         let mut spared: Vec<Member> = dead.extract_if(.., is_irreplaceable).collect();
         undeclared.extend(&spared);
@@ -148,7 +150,7 @@ impl DeadNodeDetector {
         let is_needed = |member| {
             now.since(since(member)) <= self.last_replica_timeout
                 && map.settings.replicas > 1
-                && (has_last_replica(map, member, is_responsive)
+                && (last_replicas(map, member, is_responsive).next().is_some()
                     || retains_missing_replica(map, member))
         };
         let is_spared = |&mut member: &mut Member| {
@@ -182,11 +184,15 @@ impl DeadNodeDetector {
     }
 }
 
-/// Returns whether `member` is in sync for a slot that has no responsive in-sync member.
-fn has_last_replica(map: &Map, member: Member, is_responsive: impl Fn(Member) -> bool) -> bool {
-    let can_serve = |other: &Member| map.is_alive(*other) && is_responsive(*other);
-    map.configs()
-        .any(|(config, _)| config.isr.contains(&member) && !config.isr.iter().any(can_serve))
+/// Returns the slots for which `member` is in sync, and that have no responsive in-sync member.
+fn last_replicas(
+    map: &Map,
+    member: Member,
+    is_responsive: impl Fn(Member) -> bool,
+) -> impl Iterator<Item = &SlotConfig> {
+    let can_serve = move |other: &Member| map.is_alive(*other) && is_responsive(*other);
+    let configs = map.configs().map(|(config, _)| config);
+    configs.filter(move |config| config.isr.contains(&member) && !config.isr.iter().any(&can_serve))
 }
 
 /// Returns whether `member` retains a replica that has not been rebuilt elsewhere.

@@ -17,12 +17,15 @@ use super::target::{Progress, TargetPlacement};
 use super::{Leader, LeaderOutput, MigrationOrder};
 use crate::balancer::report::LoadReport;
 use crate::failover::arbiter::HOLD;
+use crate::failover::dead_nodes::{DeadNodeDetector, Evidence};
 use crate::failover::detector::DETECT;
 use crate::failover::proposer::{FailoverProposer, REPORT_WINDOW};
 use crate::failover::{FailureReport, Suspicions};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
+use crate::map::snapshots::SnapshotChange;
+use crate::map::write_logs::{LogChange, LogStatus};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::MigrationStep;
 use crate::timing::{HEARTBEAT_PERIOD, META_DEAD};
@@ -223,6 +226,42 @@ fn last_replica_is_not_awaited_once_its_process_is_gone() {
     let mut restarted = with_stalled_last_replica();
     restarted.leader.note_claim(restarted.now, member(3));
     assert!(declares_any_dead(&restarted.advance(Duration::from_millis(100), &heard)));
+}
+
+/// All nodes have crashed, and the third does not return.
+#[test]
+fn protected_entries_wait_for_a_silent_member_only_if_no_restarted_node_has_logged_them() {
+    for status in [LogStatus::Current, LogStatus::Behind] {
+        let mut fixture = Fixture::of(3);
+        let all = [FIRST_MEMBER, member(2), member(3)];
+        fixture.settle(&all);
+        fixture.apply(Command::EnableVersion6);
+        for by in all {
+            let status = if by == member(3) { LogStatus::Current } else { status };
+            let change = LogChange::Report { status, synced: 1, wanted: 0 };
+            fixture.apply(Command::WriteLog { by, change });
+            fixture
+                .apply(Command::Snapshot { by, change: SnapshotChange::Set { is_saving: true } });
+            fixture.apply(Command::MarkProtected { by });
+        }
+        let successors = [1, 2].map(|node| {
+            let name = NodeName::new(&format!("n{node}")).unwrap();
+            let announced = Box::new(announced(10 + node));
+            fixture.apply(Command::Register { name, after: Incarnation(1), announced });
+            Member { node: NodeId(node), incarnation: Incarnation(2) }
+        });
+        let (mut now, mut detector) = (fixture.now, DeadNodeDetector::new(fixture.now, META_DEAD));
+        let mut commands = Vec::new();
+        for _ in 0..20 {
+            now = now.after(Duration::from_secs(1));
+            let heard = |member| successors.contains(&member).then_some(now);
+            let evidence = Evidence { heard, exited: &BTreeSet::new() };
+            detector.tick(now, &fixture.map);
+            detector.declare(now, &fixture.map, TERM, evidence, &mut commands);
+        }
+        let death = Command::DeclareDead { member: member(3), term: Some(TERM) };
+        assert_eq!(commands.contains(&death), status == LogStatus::Current);
+    }
 }
 
 #[test]

@@ -134,7 +134,20 @@ impl Map {
         config.isr.iter().any(|&member| member != except && self.logs_promptly(member))
     }
 
-    fn logs_promptly(&self, member: Member) -> bool {
+    /// Returns whether a restarted node can load the slots of `config` from a current log, once they
+    /// count as lost.
+    #[must_use]
+    pub fn has_returned_log(&self, config: &SlotConfig) -> bool {
+        config.isr.iter().any(|&member| {
+            !self.is_alive(member)
+                && self.has_returned(member)
+                && self.write_log(member).is_some_and(|record| {
+                    record.status == LogStatus::Current && record.finding != Finding::Damaged
+                })
+        })
+    }
+
+    pub(crate) fn logs_promptly(&self, member: Member) -> bool {
         self.is_alive(member)
             && self.write_log(member).is_some_and(|record| record.status == LogStatus::Current)
     }

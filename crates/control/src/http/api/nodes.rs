@@ -366,11 +366,13 @@ fn slots_awaiting(map: &Map, node: NodeId) -> usize {
     only.map(|(_, count)| usize::from(count)).sum()
 }
 
-/// Counts the slots whose only live in-sync replica is on `member`.
+/// Counts the slots whose only live in-sync replica is on `member`, and that no restarted node has
+/// in its log.
 fn slots_lost_with(map: &Map, member: Member) -> usize {
     let is_only = |isr: &[Member]| {
         isr.contains(&member) && !isr.iter().any(|other| *other != member && map.is_alive(*other))
     };
-    let only = map.configs().filter(|(config, _)| is_only(&config.isr));
+    let only =
+        map.configs().filter(|(config, _)| is_only(&config.isr) && !map.has_returned_log(config));
     only.map(|(_, count)| usize::from(count)).sum()
 }
