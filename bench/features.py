@@ -11,14 +11,12 @@ import random
 import re
 import socket
 import statistics
-import subprocess
-import tempfile
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import NamedTuple
 
-from nodes import HOST, Node, free_port, send, spawn, wait_until
+from deployments import Servers, gather, start_nodes, start_valkey, through
+from nodes import HOST
 
 SIZES = {"small": 10, "large": 50_000}
 ROUND_COUNT = 3
@@ -46,15 +44,6 @@ FAMILIES = {
 }
 
 Command = list[str]
-
-
-class Servers(NamedTuple):
-    pids: list[int]
-    ports: dict[str, int]
-
-    def cpu_ns(self) -> int:
-        # The ID of a process's CPU clock, as clock_getcpuclockid(3) computes it on Linux.
-        return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in self.pids)
 
 
 class Request(NamedTuple):
@@ -160,42 +149,6 @@ def rows(ours: Servers, theirs: Servers, size: int) -> Iterator[tuple[str, float
                 yield f"{interface}: {template}", ratio(ours, theirs, [encode(commands[0])], [as_resp(commands)])
 
 
-def start_ringhold(stack: contextlib.ExitStack, exe: str, count: int, is_logged: bool) -> Servers:
-    """Starts the nodes, and returns the ports of the one to which Sentinel sends its clients."""
-    folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    flags = ["--memory", "512MiB", "--write-log", "protected" if is_logged else "off"]
-    nodes: list[Node] = []
-    for idx in range(count):
-        node = Node(stack, f"n{idx}", folder, {"memcached": 0, "peer": free_port()})
-        nodes.append(node.start(exe, *flags, *(nodes[0].join_flags() if nodes else [])).await_ready())
-
-    def is_together() -> bool:
-        nodes[0].send(*(f"MSET a{idx} 1 b{idx} 2" for idx in range(500)))
-        return "is together" in nodes[0].cli("status").stdout
-
-    if count > 1:
-        wait_until("all nodes are up", lambda: f"All {count} nodes are up" in nodes[0].cli("status").stdout)
-        wait_until("the database has gathered", is_together)
-    address = nodes[0].send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").split()
-    named = next(node for node in nodes if str(node.port("resp")) in address)
-    ports = {listener: named.port(listener) for listener in ("resp", "http", "memcached")}
-    return Servers([node.process.pid for node in nodes], ports)
-
-
-def start_valkey(stack: contextlib.ExitStack, count: int, is_logged: bool) -> Servers:
-    """Starts a primary, and a replica if `count` is above one."""
-    ports = [free_port() for _ in range(min(count, 2))]
-    pids: list[int] = []
-    for port in ports:
-        args = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", "", "--repl-diskless-sync-delay", "0"]
-        args += ["--dir", stack.enter_context(tempfile.TemporaryDirectory()), "--appendonly", "yes" if is_logged else "no"]
-        args += ["--replicaof", HOST, str(ports[0])] if pids else []
-        pids.append(spawn(stack, args, stdout=subprocess.DEVNULL).pid)
-    role = "connected" if count > 1 else "master"
-    wait_until("Valkey is ready", lambda: role in send(ports[-1], "ROLE"), ignoring=(OSError,))
-    return Servers(pids, {"resp": ports[0]})
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ringhold", help="path of the ringhold binary")
@@ -206,7 +159,8 @@ def main() -> None:
     random.seed(args.seed)
     ratios = {}
     with contextlib.ExitStack() as stack:
-        ours = start_ringhold(stack, args.ringhold, args.nodes, args.logged)
+        nodes = start_nodes(stack, args.ringhold, args.nodes, args.logged)
+        ours = through(gather(nodes), nodes)
         theirs = start_valkey(stack, args.nodes, args.logged)
         for size_name, size in SIZES.items():
             for name, figure in rows(ours, theirs, round(size * random.uniform(0.85, 1.0))):

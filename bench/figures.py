@@ -32,7 +32,7 @@ SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
     "container": "shapes --layout node --io-uring false",
-    "cluster": "shapes --layout sharded",
+    **{layout: f"shapes --layout {layout}" for layout in ("home", "other", "spread")},
     **{case: f"peers --case {case} --rounds 5 --secs 1" for case in SINGLE_NODE},
     "proxy": "cluster --part forward --rounds 3",
     "memory": "memory --entries 2000000 --lens other",
@@ -50,7 +50,9 @@ OWN_NETWORK = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set l
 SCRIPTS = {
     "transactions": (".ci/apps", "throughput"),
     "shifts": (sys.executable, "bench/shifts.py", "SERVER"),
-    "spread": (sys.executable, "bench/spread.py", "SERVER"),
+    "features": (sys.executable, "bench/features.py", "SERVER"),
+    "features-home": (sys.executable, "bench/features.py", "SERVER", "--nodes", "3"),
+    "features-logged": (sys.executable, "bench/features.py", "SERVER", "--nodes", "3", "--logged"),
     "ways": (sys.executable, "bench/ways.py", "SERVER"),
     "write-log": (sys.executable, "bench/write_log.py", "SERVER"),
     "caching": (sys.executable, "bench/caching.py", "SERVER"),
@@ -120,8 +122,8 @@ def plot_commands() -> None:
     names = [it.split("|")[1].strip().replace("`", "") for it in rows if it.startswith("| ")][1:-1]
     axes = new_plot(len(names), "Valkey's CPU time / Ringhold's (Ringhold wins above 1)")
     axes.scatter(figures_of("node")["node"], names, color=OURS, label="One node")
-    label = "Three nodes, against\nValkey with a replica"
-    axes.scatter(figures_of("cluster")["sharded"], names, color="#d9730d", marker="s", label=label)
+    label = "Three nodes, on the home, against\nValkey with a replica"
+    axes.scatter(figures_of("home")["home"], names, color="#d9730d", marker="s", label=label)
     axes.axvline(1, color=OTHERS)
     axes.set_xscale("log", base=2)
     axes.xaxis.set_major_formatter("{x:g}")

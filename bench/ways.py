@@ -1,25 +1,22 @@
 #!/usr/bin/env python3
-"""Measures the three ways to connect to three nodes, beside a Valkey with a replica or a Valkey Cluster.
+"""Measures the ways to connect to three nodes, and their idle time, beside Valkey.
 
-It needs Valkey's programs in PATH."""
+A figure is Valkey's CPU time divided by Ringhold's. It needs Valkey's programs in PATH."""
 
 import argparse
 import contextlib
 import csv
-import json
 import statistics
 import subprocess
-import tempfile
+import time
 from typing import NamedTuple
 
-from caching import Servers, fetch, is_settled
-from resync import RESP_PORT, start, start_node, wait_for
-from spread import VALKEY_PORT, replicated_valkey
+from deployments import Servers, gather, start_nodes, start_valkey, start_valkey_server, through
+from nodes import HOST, free_port, send, wait_until
 
-CLUSTER_PORT = RESP_PORT + 20
-VALKEY_CLUSTER_PORT = RESP_PORT + 30
 NODE_COUNT = 3
 ROUND_COUNT = 3
+IDLE_SECONDS = 5
 SET = f"SET s:__rand_int__ {'x' * 100} EX 3600"
 GET = "GET s:__rand_int__"
 # The arguments of valkey-benchmark. The reads come second, so that they hit.
@@ -38,8 +35,7 @@ SERIAL_SHAPES = {
 
 class Target(NamedTuple):
     servers: Servers
-    # The arguments of valkey-benchmark that select the servers.
-    flags: str
+    listener: str = "resp"
 
 
 class Round(NamedTuple):
@@ -47,38 +43,30 @@ class Round(NamedTuple):
     median_ms: float
 
 
-def start_cluster(stack: contextlib.ExitStack, exe: str, flags: str) -> Servers:
-    pids = []
-    for idx in range(NODE_COUNT):
-        own = f"{flags} --resp-cluster 127.0.0.1:{CLUSTER_PORT + idx}"
-        pids.append(start_node(stack, exe, idx, own).process.pid)
-        wait_for(lambda: is_settled(len(pids)))
-    return Servers(pids)
-
-
 def start_valkey_cluster(stack: contextlib.ExitStack) -> Servers:
     """Starts as many primaries as Ringhold has nodes, and a replica for each."""
-    ports = range(VALKEY_CLUSTER_PORT, VALKEY_CLUSTER_PORT + 2 * NODE_COUNT)
-    server = "valkey-server --bind 127.0.0.1 --save 9999 9 --cluster-enabled yes --repl-diskless-sync-delay 0"
-    folders = [stack.enter_context(tempfile.TemporaryDirectory()) for _ in ports]
-    pids = [start(stack, f"{server} --port {port} --dir {it}").pid for port, it in zip(ports, folders, strict=True)]
+    ports = [free_port() for _ in range(2 * NODE_COUNT)]
+    flags = ["--save", "", "--repl-diskless-sync-delay", "0", "--cluster-enabled", "yes", "--cluster-port"]
+    pids = [start_valkey_server(stack, port, *flags, str(free_port())) for port in ports]
 
-    def all_reply(command: str, text: str) -> bool:
-        return all(text in subprocess.getoutput(f"valkey-cli -p {it} {command}") for it in ports)
+    def await_all(command: str, text: str) -> None:
+        wait_until(f"{command} has {text}", lambda: all(text in send(it, command) for it in ports), ignoring=(OSError,))
 
-    wait_for(lambda: all_reply("ping", "PONG"))
-    addresses = [f"127.0.0.1:{it}" for it in ports]
+    await_all("PING", "PONG")
+    addresses = [f"{HOST}:{it}" for it in ports]
     create = ["valkey-cli", "--cluster", "create", *addresses, "--cluster-replicas", "1", "--cluster-yes"]
     subprocess.run(create, check=True, capture_output=True)
-    wait_for(lambda: all_reply("cluster info", "cluster_state:ok") and all_reply("role", "127.0.0.1"))
-    return Servers(pids)
+    await_all("CLUSTER INFO", "cluster_state:ok")
+    await_all("ROLE", HOST)
+    return Servers(pids, {"resp-cluster": ports[0]})
 
 
 def run_round(target: Target, shape: str) -> Round:
-    # The benchmark's cluster mode replaces this tag by one of the node that it sends to.
-    shape = shape.replace("s:", "s:{tag}") if "--cluster" in target.flags else shape
+    if target.listener == "resp-cluster":
+        # The benchmark replaces this tag by one of the node that it sends to.
+        shape = "--cluster " + shape.replace("s:", "s:{tag}")
     before = target.servers.cpu_ns()
-    command = f"valkey-benchmark --csv -r 10000 {target.flags} {shape}"
+    command = f"valkey-benchmark --csv -r 10000 -p {target.servers.ports[target.listener]} {shape}"
     lines = subprocess.run(command.split(), check=True, capture_output=True, text=True).stdout.splitlines()
     row = next(csv.DictReader(lines[-2:]))
     return Round(target.servers.cpu_ns() - before, float(row["p50_latency_ms"]))
@@ -92,21 +80,39 @@ def compare(way: str, ours: Target, theirs: Target, shapes: dict[str, str]) -> N
         print(f"{way}, {name}: {ratio:.2f}, median latency {own_ms:.3f} ms against {other_ms:.3f}", flush=True)
 
 
+def compare_idle(ours: Servers, pair: Servers) -> None:
+    """The pair gets three Sentinels, without which it would not fail over."""
+    monitor = ["--sentinel", "monitor", "mymaster", HOST, str(pair.ports["resp"]), "2"]
+    with contextlib.ExitStack() as stack:
+        sentinels = [start_valkey_server(stack, free_port(), *monitor) for _ in range(NODE_COUNT)]
+        sides = ours, Servers(pair.pids + sentinels, pair.ports)
+        time.sleep(IDLE_SECONDS)
+        before = [it.cpu_ns() for it in sides]
+        time.sleep(IDLE_SECONDS)
+        own, other = ((it.cpu_ns() - ns) / 1e6 / IDLE_SECONDS for it, ns in zip(sides, before, strict=True))
+    print(f"idle: {other / own:.2f}, {own:.0f} ms per second against {other:.0f}", flush=True)
+
+
 def main(exe: str) -> None:
     with contextlib.ExitStack() as valkey:
-        pair = Target(replicated_valkey(valkey), f"-p {VALKEY_PORT}")
+        pair = Target(start_valkey(valkey, 2))
         with contextlib.ExitStack() as stack:
-            ours = start_cluster(stack, exe, "")
-            compare("plain clients", Target(ours, f"-p {RESP_PORT}"), pair, SHAPES | SERIAL_SHAPES)
-            direct = Target(ours, f"--cluster -p {CLUSTER_PORT}")
+            nodes = start_nodes(stack, exe, NODE_COUNT)
+            home = gather(nodes)
+            other = next(node for node in nodes if node is not home)
+            for way, entry in ("on the home", home), ("on another node", other):
+                compare(way, Target(through(entry, nodes)), pair, SHAPES | SERIAL_SHAPES)
+            compare_idle(through(home, nodes), pair.servers)
+        with contextlib.ExitStack() as stack:
+            nodes = start_nodes(stack, exe, NODE_COUNT)
+            nodes[0].cli("ns", "update", "default", "--learning", "off").check_returncode()
+            nodes[0].cli("rebalance").check_returncode()
+            spread = through(nodes[0], nodes)
+            compare("spread", Target(spread), pair, SHAPES | SERIAL_SHAPES)
+            direct = Target(spread, "resp-cluster")
             compare("cluster clients", direct, pair, SHAPES)
-            cluster = Target(start_valkey_cluster(stack), f"--cluster -p {VALKEY_CLUSTER_PORT}")
+            cluster = Target(start_valkey_cluster(stack), "resp-cluster")
             compare("cluster clients against Valkey Cluster", direct, cluster, SHAPES)
-        with contextlib.ExitStack() as stack:
-            ours = start_cluster(stack, exe, "--single-layout default")
-            primary = json.loads(fetch(0, "/v1/cluster/locate/s"))["primary"]
-            idx = int(primary["name"].removeprefix("n"))
-            compare("on the primary", Target(ours, f"-p {RESP_PORT + idx}"), pair, SHAPES | SERIAL_SHAPES)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! Starts the two sides of a comparison, with one thread per server.
+//! Starts the two sides of a comparison, with default threads.
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,24 +19,23 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 pub(super) enum Layout {
     /// One node.
     Node,
-    /// Three default nodes. All clients use one of them.
-    Sharded,
-    /// Three nodes with a `single` database, through its backup.
-    SingleBackup,
+    /// Three nodes that keep the database together. The clients use its home.
+    Home,
     /// The same through the node that has no replica of it.
-    SingleOther,
+    Other,
+    /// Three nodes that keep the database spread. All clients use one of them.
+    Spread,
 }
 
 impl Layout {
-    pub(super) const ALL: [Self; 4] =
-        [Self::Node, Self::Sharded, Self::SingleBackup, Self::SingleOther];
+    pub(super) const ALL: [Self; 4] = [Self::Node, Self::Home, Self::Other, Self::Spread];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
-            Self::Sharded => "sharded",
-            Self::SingleBackup => "single-backup",
-            Self::SingleOther => "single-other",
+            Self::Home => "home",
+            Self::Other => "other",
+            Self::Spread => "spread",
         }
     }
 }
@@ -57,8 +56,6 @@ pub(super) struct Deployment {
 impl Deployment {
     pub(super) fn ringhold(binary: &str, layout: Layout, options: Options) -> anyhow::Result<Self> {
         let (mut servers, mut join, mut http) = (Vec::new(), String::new(), 0);
-        let is_single = matches!(layout, Layout::SingleBackup | Layout::SingleOther);
-        let single = if is_single { " --single-layout default" } else { "" };
         for number in 0..if layout == Layout::Node { 1 } else { 3 } {
             let (port, peer) = (free_port()?, free_port()?);
             let announced = slow_link::to(peer, options.round_trip)?;
@@ -66,7 +63,7 @@ impl Deployment {
             let flags = format!(
                 "serve --node n{number} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --http \
                  127.0.0.1:{http} --peer 127.0.0.1:{peer} --announce-peer 127.0.0.1:{announced} \
-                 --memory 512MiB --threads 1 --io-uring={}{single}{join}",
+                 --memory 512MiB --write-log off --io-uring={}{join}",
                 options.has_io_uring
             );
             servers.push(Server::start(binary, &flags, port, "resp", None)?);
@@ -111,8 +108,8 @@ fn await_replica(port: u16) -> anyhow::Result<()> {
     synced.map(drop).context("timed out waiting for a replica")
 }
 
-/// Waits until no slot moves. Returns the node for the clients, which is never the primary of the
-/// large hash.
+/// Waits until no slot moves. Returns the node for the clients, which in a spread database has no
+/// replica of the large hash.
 fn settle(binary: &str, http: u16, layout: Layout) -> anyhow::Result<usize> {
     let run = |words: &str| {
         let line = format!("{words} --endpoint http://127.0.0.1:{http}");
@@ -120,14 +117,15 @@ fn settle(binary: &str, http: u16, layout: Layout) -> anyhow::Result<usize> {
         ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };
-    run("balancer pause")?;
+    let placement = if layout == Layout::Spread { "--learning=off" } else { "--pin=" };
+    run(&format!("ns update default {placement}"))?;
     run("rebalance")?;
     clock::wait(SETTLING_TIME);
     let owners: Value = serde_json::from_slice(&run("ring locate big --json")?)?;
     let is_entry = |number: &usize| {
         let name = format!("n{number}");
-        let is_backup = owners["replicas"][0]["name"] == name;
-        owners["primary"]["name"] != name && is_backup == (layout == Layout::SingleBackup)
+        let is_primary = owners["primary"]["name"] == name;
+        owners["replicas"][0]["name"] != name && is_primary == (layout == Layout::Home)
     };
     (0..3).find(is_entry).with_context(|| format!("unexpected owners: {owners}"))
 }
