@@ -11,7 +11,14 @@ import subprocess
 import time
 from typing import NamedTuple
 
-from deployments import Servers, gather, start_nodes, start_valkey, start_valkey_server, through
+from deployments import (
+    Servers,
+    gather,
+    start_nodes,
+    start_valkey,
+    start_valkey_server,
+    through,
+)
 from nodes import HOST, free_port, send, wait_until
 
 NODE_COUNT = 3
