@@ -27,12 +27,13 @@ DIGEST = FIGURES / "server.sha256"
 PLOTS = ROOT / "docs/plots"
 SERVER = os.environ.get("RINGHOLD_EXE", str(ROOT / "target/dist/ringhold"))
 PLAIN_SERVER = str(ROOT / "target/release/ringhold")
-PLAIN_PARTS = ("node", "cluster", "get-1", "transactions", "spread", "ways")
+PLAIN_PARTS = ("node", "home", "spread", "get-1", "transactions", "ways", "features", "features-home", "features-logged")
 SINGLE_NODE = ("get-1", "set-1", "get-16", "set-16", "get-16-memcached")
 BENCHMARKS = {
     "node": "shapes --layout node",
     "container": "shapes --layout node --io-uring false",
-    **{layout: f"shapes --layout {layout}" for layout in ("home", "other", "spread")},
+    "home": "shapes --layout home",
+    "spread": "shapes --layout spread",
     **{case: f"peers --case {case} --rounds 5 --secs 1" for case in SINGLE_NODE},
     "proxy": "cluster --part forward --rounds 3",
     "memory": "memory --entries 2000000 --lens other",

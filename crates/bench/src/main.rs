@@ -32,7 +32,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N] [--rate-mib N]
        cargo xtask bench collections [--part cpu|memory|growth]
        cargo xtask bench operations [--rounds N]
-       cargo xtask bench shapes [--layout node|home|other|spread] [--rounds N]
+       cargo xtask bench shapes [--layout node|home|spread] [--rounds N]
                                 [--round-trip-us N] [--io-uring true|false]
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]

@@ -21,20 +21,17 @@ pub(super) enum Layout {
     Node,
     /// Three nodes that keep the database together. The clients use its home.
     Home,
-    /// The same through the node that has no replica of it.
-    Other,
     /// Three nodes that keep the database spread. All clients use one of them.
     Spread,
 }
 
 impl Layout {
-    pub(super) const ALL: [Self; 4] = [Self::Node, Self::Home, Self::Other, Self::Spread];
+    pub(super) const ALL: [Self; 3] = [Self::Node, Self::Home, Self::Spread];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
             Self::Home => "home",
-            Self::Other => "other",
             Self::Spread => "spread",
         }
     }
