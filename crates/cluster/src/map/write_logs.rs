@@ -134,8 +134,8 @@ impl Map {
         config.isr.iter().any(|&member| member != except && self.logs_promptly(member))
     }
 
-    /// Returns whether a restarted node can load the slots of `config` from a current log, once they
-    /// count as lost.
+    /// Returns whether a restarted node can load the slots of `config` from a current log, once
+    /// they count as lost.
     #[must_use]
     pub fn has_returned_log(&self, config: &SlotConfig) -> bool {
         config.isr.iter().any(|&member| {
