@@ -513,7 +513,10 @@ impl NamespaceStore {
             && self.spare(context, table_entry, now)
         {
             let survivor = Survivor { queue: Queue::Main, freq: 0, credit: 0 };
-            return self.copy_item(context, now, located, survivor);
+            // One that stayed in place would keep eviction from the entries behind it.
+            if self.copy_item(context, now, located, survivor) {
+                return true;
+            }
         }
         let is_removable = is_removable && !context.pins.contains(key_hash.hash);
         match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)

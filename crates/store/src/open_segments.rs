@@ -53,8 +53,9 @@ impl NamespaceStore {
             return true;
         }
         let SegmentKind { queue, class } = kind;
-        let budget_class =
-            if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Normal };
+        // An evacuation frees a segment afterward, so it may use the reserve.
+        let may_use_reserve = queue == Queue::Backup || keep == 0;
+        let budget_class = if may_use_reserve { BudgetClass::Backup } else { BudgetClass::Normal };
         if keep > 0 && !self.is_within_quota(context, context.seg_bytes()) && queue != Queue::Backup
         {
             return false;

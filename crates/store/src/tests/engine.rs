@@ -4,15 +4,16 @@ use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::{Fixture, Model, MultiShard, NS, START, key, plain};
-use crate::entry::{Decision, Eviction, Lookup, Put, UpdateError, Value};
-use crate::large::IncomingValue;
+use crate::entry::{Change, Decision, Eviction, Log, Lookup, Put, UpdateError, Value};
+use crate::large::{IncomingValue, Patch};
+use crate::shard::{PatchLog, Target};
 
 #[test]
 fn engine_matches_model_under_random_operations() {
@@ -635,4 +636,38 @@ fn remove_in_order(order: fn(u32) -> u32) {
         assert!(table.len() < 1000 || table.charge() >= 8 * u64::from(COUNT), "{}", table.len());
     }
     assert!(table.charge() < 1000, "the table shrinks in the end");
+}
+
+impl PatchLog for Model {
+    fn append_patch(
+        &mut self,
+        at: Target<'_>,
+        put: Change<'_>,
+        _: Version,
+        _: Patch<'_>,
+    ) -> Version {
+        self.append(at.ns, at.key_hash.slot, put)
+    }
+}
+
+/// The first two spared values take the spare buffers, and their short segments return none.
+#[test]
+fn spared_value_that_cannot_be_copied_does_not_shield_the_entries_behind_it() {
+    let (mut fixture, value) = (Fixture::new(), vec![1; 100_000]);
+    let deadlines =
+        [Some(100_000), Some(100_000_000), None].map(|ms| ms.map(|it| UnixTime(START.0 + it)));
+    for (number, deadline) in (0..).zip(deadlines) {
+        let name = key(number);
+        fixture.put(&name, &value, deadline).unwrap();
+        let key_hash = fixture.seed.key(name.as_bytes());
+        let target = Target { ns: NS, key: name.as_bytes(), key_hash, now: START };
+        let patch = Patch { growth: 0, spans: &[(0, b"x")] };
+        assert_eq!(fixture.shard.patch(target, patch, &mut fixture.model), Ok(true));
+    }
+    (3..13).for_each(|number| _ = fixture.put(&key(number), &value, None).unwrap());
+    fixture.shard.update_charge(0, 2 * fixture.budget.limit());
+    for _ in 0..100 {
+        fixture.shard.evict_one(START, &mut fixture.model);
+    }
+    assert!(fixture.shard.stats().entries <= 3, "{}", fixture.shard.stats().entries);
 }
