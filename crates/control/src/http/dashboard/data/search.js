@@ -11,6 +11,9 @@ import { Sweep } from "./sweep.js";
 /** The keys that a search keeps, and their total length in bytes. */
 const LISTED_MAX = 10_000;
 const LISTED_LEN_MAX = 4 * 1024 * 1024;
+/** The same for those that it remembers, because a scan repeats keys while a database moves. */
+const SEEN_MAX = 100_000;
+const SEEN_LEN_MAX = 8 * 1024 * 1024;
 /** The keys that each node examines for one request, which adapts to take about `STEP_MS`. */
 const COUNT_FIRST = 1000;
 const COUNT_MAX = 16_000;
@@ -56,6 +59,9 @@ export class Search extends Sweep {
   keys = [];
   count = 0;
   #keysLen = 0;
+  /** @type {Set<Bytes>} */
+  #seen = new Set();
+  #seenLen = 0;
 
   /** @param {Query} query */
   constructor(query) {
@@ -70,7 +76,8 @@ export class Search extends Sweep {
   }
 
   async step(signal) {
-    const { keys, cursor, progress } = await this.scanner.page(this.cursor, signal);
+    const { keys: found, cursor, progress } = await this.scanner.page(this.cursor, signal);
+    const keys = found.filter((key) => this.#noteIfNew(key));
     const wasListed = this.isListed;
     for (const key of keys) {
       if (this.keys.length >= LISTED_MAX || this.#keysLen >= LISTED_LEN_MAX) break;
@@ -79,6 +86,16 @@ export class Search extends Sweep {
     }
     Object.assign(this, { cursor, progress, count: this.count + keys.length });
     if (wasListed && !this.isListed) this.keys.sort();
+  }
+
+  /** @param {Bytes} key */
+  #noteIfNew(key) {
+    if (this.#seen.has(key)) return false;
+    if (this.#seen.size < SEEN_MAX && this.#seenLen < SEEN_LEN_MAX) {
+      this.#seen.add(key);
+      this.#seenLen += key.length;
+    }
+    return true;
   }
 
   onPause() {
