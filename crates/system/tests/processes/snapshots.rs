@@ -145,7 +145,10 @@ fn damaged_snapshot_is_set_aside_if_other_nodes_have_saved_its_slots() {
 #[test]
 fn damaged_snapshot_waits_for_an_operator_if_the_other_replica_turns_out_to_have_none() {
     let folder = Folder::default();
-    let mut nodes = Cluster::of_three().bootstrapped(&["--snapshot-dir", &folder.arg("@")]);
+    // If the new log of `b` is synced first, `b` restores all the slots that it shares with `a`.
+    // Node `a` then has no turn until `c` is declared dead, which takes the rebuild delay.
+    let flags = ["--snapshot-dir", &folder.arg("@"), "--rebuild-delay", "20"];
+    let mut nodes = Cluster::of_three().bootstrapped(&flags);
     fill(&nodes[0]);
     assert_eq!(ringhold(&nodes[0], &["cluster", "stop"]).0, Some(0));
     assert_eq!(nodes.each_mut().map(|node| node.await_exit().0), [Some(0); 3]);
