@@ -1,12 +1,14 @@
 //! `cargo xtask bench soak`: checks that three full nodes stay level and lose nothing.
 //!
-//! The nodes take rounds of a changing [`load`] and write scheduled [`backups`]. Between rounds,
-//! two of them [`restart`] in turn. The run fails if a write in the [`ledger`] is lost, if a node
-//! exceeds the memory bound, or if the [`usage`] of a resource keeps growing.
+//! The nodes take rounds of a changing [`load`] and write scheduled [`backups`], while one database
+//! [`moves`]. Between rounds, one, two or all nodes [`restart`]. The run fails if a write in the
+//! [`ledger`] is lost, if a node exceeds the memory bound, or if the [`usage`] of a resource keeps
+//! growing.
 
 mod backups;
 mod ledger;
 mod load;
+mod moves;
 mod restart;
 mod usage;
 
@@ -22,7 +24,8 @@ use serde_json::json;
 use self::backups::Backups;
 use self::ledger::Ledger;
 use self::load::{Load, PHASES};
-use self::restart::Restarts;
+use self::moves::Moves;
+use self::restart::{CRASH_OF_ALL, Restart, Restarts, STEADY_NODE};
 use self::usage::{Meter, Usage};
 use crate::report::{self, Topic, log_progress};
 use crate::servers::build;
@@ -38,6 +41,7 @@ struct Soak {
     clock: Clock,
     load: Load,
     ledger: Ledger,
+    moves: Moves,
     backups: Backups,
     restarts: Restarts,
     rounds: Vec<Usage>,
@@ -62,17 +66,17 @@ pub(crate) fn run(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
     let table = soak.run_rounds(duration);
     soak.save_logs(&root.join("target/bench"))?;
     let text = format!("{}\n{}", table?, soak.summary()?);
-    let topic = Topic { name: "soak", title: "Three full nodes with backups and restarts" };
+    let topic = Topic { name: "soak", title: "Three full nodes with backups, moves and crashes" };
     let command = format!("cargo xtask bench soak {}", flags.join(" "));
     let figures = json!({ "rounds": usage::figures(&soak.rounds), "peak": soak.peak_mib });
     report::write(root, topic, &command, &text, &figures)?;
     soak.judge()
 }
 
-/// Returns the flags that give a node its snapshots and backups.
+/// Returns the flags that give a node its data directory and backups.
 fn node_flags(directory: &Path) -> Vec<String> {
     let mut flags = backups::flags(directory);
-    flags.push(format!("--snapshot-dir={}", directory.join("snapshots").display()));
+    flags.push(format!("--data-dir={}", directory.join("data").display()));
     flags
 }
 
@@ -84,6 +88,7 @@ impl Soak {
         Ok(Self {
             load: Load::connect(&ports, pause)?,
             ledger: Ledger::create(&cluster, &ports)?,
+            moves: Moves::default(),
             backups: Backups::after_existing(&cluster)?,
             restarts: Restarts::within(duration),
             rounds: Vec::new(),
@@ -100,19 +105,25 @@ impl Soak {
         while self.clock.now() < duration {
             let usage = self.run_round()?;
             let second = self.clock.now().as_secs();
-            let restart = self.restart_if_due()?;
+            let restart = match self.restarts.take_due(self.clock.now()) {
+                Some(restart) => self.restart(restart)?,
+                None => String::new(),
+            };
             let row = format!("| {second} | {usage} | {:.1} | {restart} |", self.peak_mib);
             log_progress(&row)?;
             write!(table, "\n{row}")?;
             self.rounds.push(usage);
         }
-        Ok(table + "\n")
+        let last = self.restart(CRASH_OF_ALL)?;
+        Ok(format!("{table}\n\nAt the end: {last}.\n"))
     }
 
     fn run_round(&mut self) -> anyhow::Result<Usage> {
         let mut meter = Meter::start(&self.cluster, self.load.request_count)?;
+        let port = self.cluster.client_addresses()[STEADY_NODE].resp.port();
         for phase in PHASES {
             self.load.run(phase, &mut self.ledger)?;
+            self.moves.provoke(&self.cluster, port)?;
             self.backups.observe(&self.cluster)?;
             meter.sample(&self.cluster)?;
         }
@@ -122,14 +133,13 @@ impl Soak {
         Ok(usage)
     }
 
-    /// Returns a description of the restart, which is empty if none was due.
-    fn restart_if_due(&mut self) -> anyhow::Result<String> {
+    /// Returns a description of the restart.
+    fn restart(&mut self, restart: Restart) -> anyhow::Result<String> {
         let start = self.clock.now();
-        let Some(restart) = self.restarts.take_due(start) else { return Ok(String::new()) };
-        let restarted = self.ledger.write_during(|| restart.run(&mut self.cluster));
+        let restarted = restart.run(&mut self.cluster, &mut self.ledger);
         restarted.with_context(|| format!("during the {restart}"))?;
         self.ledger.check().with_context(|| format!("after the {restart}"))?;
-        self.load.reconnect(restart.node)?;
+        self.load.reconnect()?;
         Ok(format!("{restart}, {:.1} s", (self.clock.now() - start).as_secs_f64()))
     }
 
@@ -144,10 +154,12 @@ impl Soak {
     fn summary(&self) -> anyhow::Result<String> {
         let Load { request_count, failed_count, .. } = self.load;
         Ok(format!(
-            "{request_count} requests, {failed_count} errors, {} backups, {} restarts.\n\
-             Ledger: {}, none lost.\n\n{}",
+            "{request_count} requests, {failed_count} errors, {} backups, {} restarts, {}.\n\
+             Ledger: {}. None is lost, apart from the last second before a crash of several nodes.\
+             \n\n{}",
             self.backups.count(),
             self.restarts.count(),
+            self.moves,
             self.ledger.outcomes,
             usage::trends(&self.rounds)?
         ))
@@ -160,6 +172,7 @@ impl Soak {
             usage::judge(&self.rounds),
             self.backups.judge(&self.cluster, self.clock.now()),
             self.ledger.outcomes.judge(),
+            self.moves.judge(),
             self.load.judge(),
         ];
         let failures = verdicts.into_iter().filter_map(Result::err);

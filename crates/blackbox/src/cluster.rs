@@ -135,7 +135,17 @@ impl Cluster {
         client_addresses: ListenAddresses,
         flags: &[&str],
     ) -> anyhow::Result<Node> {
-        let log = self.log(number);
+        let process = self.spawn(number, peer, client_addresses, flags)?;
+        self.await_serving(number, process)
+    }
+
+    fn spawn(
+        &self,
+        number: usize,
+        peer: SocketAddr,
+        client_addresses: ListenAddresses,
+        flags: &[&str],
+    ) -> anyhow::Result<Child> {
         let mut command = match &self.network {
             Some(network) => network.command(number, &self.program),
             None => Command::new(&self.program),
@@ -163,15 +173,18 @@ impl Cluster {
             .args(flags)
             .args((self.node_flags)(&self.directory(number)))
             .args(["--secret-file".as_ref(), secret.as_os_str()])
-            .stderr(File::create(&log)?)
+            .stderr(File::create(self.log(number))?)
             .stdin(Stdio::null());
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != number);
         let join: Vec<String> = others.map(|(_, node)| node.peer.to_string()).collect();
         if !join.is_empty() {
             command.args(["--join", &join.join(",")]);
         }
-        let mut process = command.spawn().with_context(|| self.program.clone())?;
-        let log_text = || std::fs::read_to_string(&log).unwrap_or_default();
+        command.spawn().with_context(|| self.program.clone())
+    }
+
+    fn await_serving(&self, number: usize, mut process: Child) -> anyhow::Result<Node> {
+        let log_text = || std::fs::read_to_string(self.log(number)).unwrap_or_default();
         let serves = self.clock.wait_for(RECOVERY_TIMEOUT, || {
             let has_ended = matches!(process.try_wait(), Ok(Some(_)) | Err(_));
             let addresses = addresses(&log_text());
@@ -261,6 +274,24 @@ impl Cluster {
         });
         self.nodes[number] = started
             .ok_or_else(|| last.unwrap_or_else(|| anyhow!("restart was never attempted")))?;
+        Ok(())
+    }
+
+    /// Restarts exited nodes at once, because none may serve without the others.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node does not serve within a minute.
+    pub fn restart_together(&mut self, numbers: &[usize]) -> anyhow::Result<()> {
+        let mut processes = Vec::new();
+        for &number in numbers {
+            self.nodes[number].process.wait()?;
+            let Node { peer, client_addresses, .. } = self.nodes[number];
+            processes.push((number, self.spawn(number, peer, client_addresses, &[])?));
+        }
+        for (number, process) in processes {
+            self.nodes[number] = self.await_serving(number, process)?;
+        }
         Ok(())
     }
 

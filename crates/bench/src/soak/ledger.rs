@@ -1,9 +1,9 @@
-//! Writes to a database without eviction, and checks that no acknowledged write is lost.
+//! Writes to two databases without eviction, and checks that no acknowledged write is lost.
 //!
 //! The ledger has a fixed number of records. Each write raises a record's number by one, and its
 //! reply shows the number before, so a later write cannot hide a loss. After a write with an
 //! unknown outcome, the record may have either number, and is not written until a check has read
-//! it.
+//! it. The same holds after a write that a crash of several nodes may have undone.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +13,19 @@ use anyhow::{Context, anyhow, bail, ensure};
 use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use ringhold_types::prng::Prng;
+use serde_json::json;
 
 use crate::client::{Client, Protocol};
 use crate::clock;
 
 /// Fewer than the batches of a round, so the first round writes every record.
 const RECORD_COUNT: usize = 1200;
-/// Without learning, the keys of a pair stay in their own slots.
-const SETTINGS: &str = r#"{"eviction":false,"colocation_edit":{"learning":false}}"#;
+/// It does not learn, so the keys of a pair stay in their own slots.
+const SPREAD_DATABASE: usize = 1;
+/// It [gathers and spreads](super::moves).
+pub(super) const MOVING_DATABASE: usize = 2;
+/// The writes that a crash of several nodes may lose (docs/guide/snapshots.md).
+const LOSS_WINDOW: Duration = Duration::from_secs(1);
 /// The pause between writes during a restart.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// How long a check repeats a read that fails. A stalled host can cause a failover.
@@ -36,6 +41,8 @@ pub(super) struct Ledger {
     records: Vec<Record>,
     next_idx: usize,
     prng: Prng,
+    /// The clock of the acknowledgments.
+    pub(super) clock: Clock,
     pub(super) outcomes: Outcomes,
 }
 
@@ -49,11 +56,16 @@ pub(super) struct Outcomes {
 
 struct Record {
     kind: Kind,
+    database: usize,
     keys: Vec<String>,
     /// The value of each key. A missing key counts as 0.
-    number: u64,
-    /// Whether the number may also be one higher.
+    numbers: Vec<u64>,
+    /// Whether the numbers may also be one higher.
     is_in_doubt: bool,
+    /// Whether that may hold for only one of them.
+    may_be_torn: bool,
+    /// When its last write was acknowledged.
+    acknowledged_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -67,15 +79,19 @@ enum Kind {
 }
 
 impl Ledger {
-    /// Turns eviction off in database 1. `ports` are the nodes' RESP ports.
+    /// Turns eviction off in its databases. `ports` are the nodes' RESP ports.
     pub(super) fn create(cluster: &Cluster, ports: &[u16]) -> anyhow::Result<Self> {
-        cluster.request(0, "PATCH /v1/ns/db1", SETTINGS)?;
+        for (database, is_learning) in [(SPREAD_DATABASE, false), (MOVING_DATABASE, true)] {
+            let settings = json!({"eviction": false, "colocation_edit": {"learning": is_learning}});
+            cluster.request(0, &format!("PATCH /v1/ns/db{database}"), &settings.to_string())?;
+        }
         Ok(Self {
             ports: ports.to_vec(),
             clients: ports.iter().map(|_| None).collect(),
             records: (0..RECORD_COUNT).map(Record::new).collect(),
             next_idx: 0,
             prng: Prng::new(2),
+            clock: Clock::start(),
             outcomes: Outcomes::default(),
         })
     }
@@ -83,7 +99,8 @@ impl Ledger {
     /// Writes the next record through a random node, unless that node is down.
     pub(super) fn write(&mut self) -> anyhow::Result<()> {
         let node = usize::try_from(self.prng.below(self.ports.len() as u64))?;
-        let client = self.clients[node].take().map_or_else(|| connect(self.ports[node]), Ok);
+        let open = || Client::open(self.ports[node], Protocol::Resp);
+        let client = self.clients[node].take().map_or_else(open, Ok);
         let Ok(mut client) = client else { return Ok(()) };
         let record = &mut self.records[self.next_idx];
         self.next_idx = (self.next_idx + 1) % RECORD_COUNT;
@@ -93,6 +110,7 @@ impl Ledger {
         match record.write(&mut client) {
             Ok(Ok(replies)) => {
                 record.acknowledge(&replies)?;
+                record.acknowledged_at = Some(self.clock.now());
                 self.outcomes.acknowledged_count += 1;
                 self.clients[node] = Some(client);
             }
@@ -112,10 +130,10 @@ impl Ledger {
 
     /// Keeps writing while `act` runs. `act` stays on this thread, because a node ends with the
     /// thread that started it.
-    pub(super) fn write_during(
+    pub(super) fn write_during<T>(
         &mut self,
-        act: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+        act: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
@@ -131,6 +149,20 @@ impl Ledger {
         })
     }
 
+    /// Lets the next check miss the writes of the last second before a crash at `killed_at`. The
+    /// writes of all records take longer than that, so each has at most one of them.
+    ///
+    /// A node that survives keeps its share of such a transaction (docs/guide/exceptions.md).
+    pub(super) fn allow_loss_before(&mut self, killed_at: Duration, killed_count: usize) {
+        for record in &mut self.records {
+            if record.acknowledged_at.is_some_and(|at| at + LOSS_WINDOW > killed_at) {
+                record.numbers.iter_mut().for_each(|number| *number -= 1);
+                record.is_in_doubt = true;
+            }
+            record.may_be_torn = killed_count < self.ports.len();
+        }
+    }
+
     /// Reads every record through every node, and fails if one has a wrong number.
     pub(super) fn check(&mut self) -> anyhow::Result<()> {
         for &port in &self.ports {
@@ -140,7 +172,7 @@ impl Ledger {
                 read.is_ok().then_some(())
             });
             let numbers = read.context("cannot read the ledger")?;
-            self.records.iter_mut().zip(numbers).try_for_each(|(it, found)| it.settle(&found))?;
+            self.records.iter_mut().zip(numbers).try_for_each(|(it, found)| it.settle(found))?;
         }
         Ok(())
     }
@@ -171,19 +203,29 @@ impl Record {
             _ => (Kind::Pair, &["left", "right"]),
         };
         let keys = names.iter().map(|name| format!("{name}:{idx}")).collect();
-        Self { kind, keys, number: 0, is_in_doubt: false }
+        let database = if idx.is_multiple_of(2) { SPREAD_DATABASE } else { MOVING_DATABASE };
+        Self {
+            kind,
+            database,
+            keys,
+            numbers: vec![0; names.len()],
+            is_in_doubt: false,
+            may_be_torn: false,
+            acknowledged_at: None,
+        }
     }
 
     /// Sends the next write. Returns the reply for each key, or else the first error reply.
     /// Fails if the connection does.
     fn write(&self, client: &mut Client) -> anyhow::Result<Result<Vec<String>, String>> {
-        let (key, next) = (&self.keys[0], self.number + 1);
-        // Before its results, a transaction has a line for each command, and the array's length.
+        let (key, next) = (&self.keys[0], self.numbers[0] + 1);
+        // `SELECT` has a line. So do the commands of a transaction, and the length of its array.
         let (commands, skipped_count) = match self.kind {
-            Kind::Counter => (format!("INCR {key}"), 0),
-            Kind::Register => (format!("SET {key} {next} GET"), 0),
-            Kind::Pair => (format!("MULTI; INCR {key}; INCR {}; EXEC", self.keys[1]), 4),
+            Kind::Counter => (format!("INCR {key}"), 1),
+            Kind::Register => (format!("SET {key} {next} GET"), 1),
+            Kind::Pair => (format!("MULTI; INCR {key}; INCR {}; EXEC", self.keys[1]), 5),
         };
+        select(client, self.database);
         commands.split("; ").for_each(|command| client.command(command.split(' ')));
         client.flush()?;
         let mut replies = Vec::new();
@@ -199,47 +241,60 @@ impl Record {
 
     /// Counts a write, and fails unless its `replies` show that it found the expected number.
     fn acknowledge(&mut self, replies: &[String]) -> anyhow::Result<()> {
-        let expected = match self.kind {
-            Kind::Counter | Kind::Pair => format!(":{}", self.number + 1),
-            Kind::Register if self.number == 0 => "$-1".to_owned(),
-            Kind::Register => self.number.to_string(),
+        let reply_after = |&number: &u64| match self.kind {
+            Kind::Counter | Kind::Pair => format!(":{}", number + 1),
+            Kind::Register if number == 0 => "$-1".to_owned(),
+            Kind::Register => number.to_string(),
         };
+        let expected = Vec::from_iter(self.numbers.iter().map(reply_after));
         ensure!(
-            replies.iter().all(|it| *it == expected),
-            "a write is lost or repeated: {:?} replied {replies:?} instead of {expected}",
+            replies == expected,
+            "a write is lost or repeated: {:?} replied {replies:?} instead of {expected:?}",
             self.keys
         );
-        self.number += 1;
+        self.numbers.iter_mut().for_each(|number| *number += 1);
         Ok(())
     }
 
-    /// Ends any doubt, and fails unless all keys were `found` with the same, possible number.
-    fn settle(&mut self, found: &[u64]) -> anyhow::Result<()> {
-        let possible = self.number..=self.number + u64::from(self.is_in_doubt);
+    /// Ends any doubt, and fails unless the keys were `found` with possible numbers.
+    fn settle(&mut self, found: Vec<u64>) -> anyhow::Result<()> {
+        let pairs = found.iter().zip(&self.numbers);
+        let gains = Vec::from_iter(pairs.map(|(found, known)| found.checked_sub(*known)));
+        let gain_max = u64::from(self.is_in_doubt);
+        let is_possible = gains.iter().all(|gain| gain.is_some_and(|gain| gain <= gain_max));
+        let is_whole = gains.iter().all(|gain| *gain == gains[0]);
         ensure!(
-            found.iter().all(|it| *it == found[0] && possible.contains(it)),
-            "a write is lost, repeated or torn: {:?} hold {found:?} instead of {possible:?}",
-            self.keys
+            is_possible && (is_whole || self.may_be_torn),
+            "a write is lost, repeated or torn: {:?} hold {found:?} instead of {:?} plus {gain_max} \
+             in doubt",
+            self.keys,
+            self.numbers
         );
-        (self.number, self.is_in_doubt) = (found[0], false);
+        self.numbers = found;
+        self.is_in_doubt = false;
+        self.may_be_torn = false;
         Ok(())
     }
 }
 
-/// Opens a connection to the ledger's database.
-fn connect(port: u16) -> anyhow::Result<Client> {
-    let mut client = Client::open(port, Protocol::Resp)?;
-    client.command(["SELECT", "1"].into_iter());
-    client.flush()?;
-    ensure!(client.read_scalar()? == b"+OK", "cannot select the ledger's database");
-    Ok(client)
+/// Queues a `SELECT`.
+pub(super) fn select(client: &mut Client, database: usize) {
+    client.command(["SELECT", &database.to_string()].into_iter());
 }
 
 /// Returns the numbers in the keys of each record.
 fn read_all(port: u16, records: &[Record]) -> anyhow::Result<Vec<Vec<u64>>> {
-    let mut client = connect(port)?;
-    records.iter().flat_map(|it| &it.keys).for_each(|key| client.get(key.as_bytes()));
+    let mut client = Client::open(port, Protocol::Resp)?;
+    for record in records {
+        select(&mut client, record.database);
+        record.keys.iter().for_each(|key| client.get(key.as_bytes()));
+    }
     client.flush()?;
+    records.iter().map(|record| read_numbers(&mut client, record)).collect()
+}
+
+fn read_numbers(client: &mut Client, record: &Record) -> anyhow::Result<Vec<u64>> {
+    ensure!(client.read_scalar()? == b"+OK", "cannot select the ledger's database");
     let mut read = || Ok(std::str::from_utf8(client.read_value()?.unwrap_or(b"0"))?.parse()?);
-    records.iter().map(|record| record.keys.iter().map(|_| read()).collect()).collect()
+    record.keys.iter().map(|_| read()).collect()
 }

@@ -55,10 +55,9 @@ pub(super) struct Load {
 impl Load {
     /// Connects to the RESP `ports`. The load waits for `pause` after each batch.
     pub(super) fn connect(ports: &[u16], pause: Duration) -> anyhow::Result<Self> {
-        let writers = ports.iter().map(|it| Client::open(*it, Protocol::Resp));
         Ok(Self {
             ports: ports.to_vec(),
-            writers: writers.collect::<Result<_, _>>()?,
+            writers: open_all(ports)?,
             idle: VecDeque::new(),
             prng: Prng::new(1),
             pause,
@@ -69,9 +68,9 @@ impl Load {
         })
     }
 
-    /// Replaces the connection to a node that has restarted.
-    pub(super) fn reconnect(&mut self, node: usize) -> anyhow::Result<()> {
-        self.writers[node] = Client::open(self.ports[node], Protocol::Resp)?;
+    /// Replaces the writers' connections after a restart.
+    pub(super) fn reconnect(&mut self) -> anyhow::Result<()> {
+        self.writers = open_all(&self.ports)?;
         Ok(())
     }
 
@@ -115,9 +114,7 @@ impl Load {
         self.request_count += batch.len();
         for command in batch {
             let reply = String::from_utf8_lossy(client.read_scalar()?);
-            // A stalled host can cause a failover.
-            let is_temporary =
-                ["-TRYAGAIN", "-INDOUBT", "-CLUSTERDOWN"].iter().any(|it| reply.starts_with(it));
+            let is_temporary = is_temporary(&reply);
             ensure!(is_temporary || !reply.starts_with('-'), "{command:.30} failed: {reply}");
             self.failed_count += usize::from(is_temporary);
         }
@@ -139,6 +136,15 @@ impl Load {
         self.idle.truncate(IDLE_CONNECTIONS);
         Ok(())
     }
+}
+
+/// Returns whether `reply` is an error of a failover, which a stalled host can cause.
+pub(super) fn is_temporary(reply: &str) -> bool {
+    ["-TRYAGAIN", "-INDOUBT", "-CLUSTERDOWN"].iter().any(|error| reply.starts_with(error))
+}
+
+fn open_all(ports: &[u16]) -> anyhow::Result<Vec<Client>> {
+    ports.iter().map(|port| Client::open(*port, Protocol::Resp)).collect()
 }
 
 /// Returns `count` pairs of a number and a distinct text of about `len` bytes.

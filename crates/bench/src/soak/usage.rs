@@ -41,9 +41,9 @@ const RESOURCES: [Resource; 4] = [
 /// What one round used. Levels are the mean of a sample after each phase.
 #[derive(Default)]
 pub(super) struct Usage {
-    /// Of the node that never restarts.
+    /// Of the steady node.
     resident_mib: f64,
-    /// Of the node that never restarts.
+    /// Of the steady node.
     descriptors: f64,
     /// Of the directories of all nodes.
     disk_mib: f64,
