@@ -23,7 +23,7 @@ const SETTINGS: &str = "Settings to change, shown here with example values:
   maxmemory=4GiB       memory for entries on every running node, also with --memory
   auto_reset=false     do not restart a slot empty once it has lost every replica
   ack=relaxed          default acknowledgment mode: strict, relaxed or confirm
-  feature_version=5    finish an upgrade, which rules out a rollback
+  feature_version=6    finish an upgrade, which rules out a rollback
 The settings of CONFIG SET go by their Redis names, as in maxmemory-policy=noeviction.
 The value `default` returns one of those to the flags of each node";
 

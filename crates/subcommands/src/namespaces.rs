@@ -79,8 +79,8 @@ struct SetArgs {
     /// Acknowledgment mode, which sets the consistency guarantee of writes and reads
     #[arg(long, value_name = "MODE", value_parser = ["strict", "relaxed", "confirm"])]
     ack: Option<String>,
-    /// sharded spreads the keys over all nodes. single keeps them in one slot, like one Redis, and
-    /// turns eviction off by default. A change moves the keys
+    /// sharded lets the cluster place the keys. single keeps them in one slot however large they
+    /// grow, and turns eviction off by default. A change moves the keys
     #[arg(long, value_name = "LAYOUT", value_parser = ["sharded", "single"])]
     layout: Option<String>,
     /// How a cluster runs transactions whose keys are in several slots. allow commits them

@@ -50,7 +50,7 @@ enum Action {
 
 #[derive(Args, Clone, Debug)]
 struct ReadyArgs {
-    /// Also fail if another node is the primary of this database with the single layout
+    /// Also fail if another node is the primary of this database's home
     #[arg(long, value_name = "NAME")]
     primary: Option<String>,
     #[command(flatten)]

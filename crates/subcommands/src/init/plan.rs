@@ -30,7 +30,7 @@ const FOR_DATA: &str = "\
 # Data that must stay: when the memory is full, writes are refused.
 maxmemory-policy = \"noeviction\"
 protect-namespaces = true
-# After a crash of all nodes, load the last backup. Later writes are lost.
+# If no write log or snapshot is left, load the last backup. Later writes are lost.
 restore-backup = true
 ";
 

@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LabelPodArgs {
-    /// The database with the single layout, such as default or db1
+    /// The database whose primary gets the label, such as default or db1
     #[arg(long, value_name = "NAME")]
     primary: String,
     /// The pod of the node at --endpoint

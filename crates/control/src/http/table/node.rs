@@ -60,7 +60,7 @@ pub(super) const ROUTES: &[Route] = &[
             query(
                 "primary",
                 Kind::Text,
-                "also fail if another node is the primary of this single namespace",
+                "also fail if another node is the primary of this namespace's home",
             ),
         ],
         responses: &[(200, "the node is ready", Body::Text)],
