@@ -1,13 +1,15 @@
 //! Estimates how much data a rule has, from a bounded number of this member's entries.
 
+use std::collections::BTreeMap;
 use std::ops::Add;
 
 use ringhold_cluster::encoded_struct;
 use ringhold_cluster::map::colocation::SlotRange;
 use ringhold_shard::ShardState;
 use ringhold_shard::locks::Shards;
+use ringhold_store::entry::EntryRef;
 use ringhold_types::id::NamespaceId;
-use ringhold_types::slot::Slot;
+use ringhold_types::slot::{Slot, hash_tag};
 
 /// Number of entries that an estimate examines.
 const EXAMINED_MAX: u64 = 2048;
@@ -75,16 +77,47 @@ pub(crate) fn in_slot(
     slot: Slot,
     is_selected: &dyn Fn(&[u8]) -> bool,
 ) -> Size {
-    let (mut tally, mut examined_count, mut next) = (Tally::default(), 0, Some(0));
-    while let Some(fragment) = next.filter(|_| examined_count < EXAMINED_MAX) {
+    let mut tally = Tally::default();
+    let examined_count = examine(shard, namespace, slot, |entry| {
+        if is_selected(entry.key()) {
+            tally.count(Size { key_count: 1, len: entry.charge() });
+        }
+    });
+    tally.extrapolate(shard.store().slot_stats(namespace, slot).entries, examined_count)
+}
+
+/// Estimates each hash tag that has more than a few of the examined keys of `slot`.
+pub(crate) fn of_tags(shard: &ShardState, namespace: NamespaceId, slot: Slot) -> Vec<Size> {
+    /// A tag with fewer of them may be small, and among them by chance.
+    const FOUND_COUNT_MIN: u64 = 8;
+    let mut tallies = BTreeMap::<&[u8], Tally>::new();
+    let examined_count = examine(shard, namespace, slot, |entry| {
+        let tag = hash_tag(entry.key());
+        if tag.len() < entry.key().len() {
+            tallies.entry(tag).or_default().count(Size { key_count: 1, len: entry.charge() });
+        }
+    });
+    let total_count = shard.store().slot_stats(namespace, slot).entries;
+    let frequent = tallies.values().filter(|tally| tally.others.key_count >= FOUND_COUNT_MIN);
+    frequent.map(|tally| tally.extrapolate(total_count, examined_count)).collect()
+}
+
+/// Visits a random sample of the entries of `slot`, and returns their number.
+fn examine<'a>(
+    shard: &'a ShardState,
+    namespace: NamespaceId,
+    slot: Slot,
+    mut visit: impl FnMut(EntryRef<'a>),
+) -> u64 {
+    let mut count = 0;
+    let mut next = Some(0);
+    while let Some(fragment) = next.filter(|_| count < EXAMINED_MAX) {
         next = shard.store().scan_range(namespace, slot, fragment..u32::MAX, STEP_LEN, |entry| {
-            examined_count += 1;
-            if is_selected(entry.key()) {
-                tally.count(Size { key_count: 1, len: entry.charge() });
-            }
+            count += 1;
+            visit(entry);
         });
     }
-    tally.extrapolate(shard.store().slot_stats(namespace, slot).entries, examined_count)
+    count
 }
 
 /// Like [`in_slot`], for the slots of `range` other than the home, on all members.

@@ -31,8 +31,6 @@ use crate::input::request::{Footprint, Request};
 use crate::session::continuation::Work;
 use crate::session::wait::Wait;
 
-/// The longest time that a write waits for keys to leave an overflowing home.
-const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
 /// member would redirect the client back, and clients follow only a few redirects. Members report
 /// their current map to each other every 50 ms. A redirect to a process that has exited waits
@@ -188,7 +186,7 @@ fn check_moves(request: &Request<'_>, state: &ConnectionState) -> Flow {
     Wait::FullHome.when(
         request.node.layouts().is_any_throttled()
             && request.is_throttled(state)
-            && !request.has_waited(THROTTLE_TIME_MAX),
+            && !request.has_waited(request.throttle_time()),
     )
 }
 

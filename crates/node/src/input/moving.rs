@@ -1,15 +1,21 @@
 //! Determines whether a request uses keys that are changing their slot.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringhold_cluster::map::colocation::{Phase, Round};
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::footprint::{covers_database, may_compute_keys};
 use super::request::Request;
 use crate::connection::ConnectionState;
 use crate::connection::locator::Locator;
+
+/// A connection may add this many bytes per second to a home that is overflowing.
+const THROTTLED_RATE: u64 = 10_000;
 
 /// Returns whether a command names a moving key, or could find an entry in the wrong slot.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands name their keys")]
@@ -66,6 +72,16 @@ impl Request<'_> {
                 || self.runs_any(state, |id, _, _| {
                     id.runs_script() || id.command().flags.has(Flags::DENYOOM)
                 }))
+    }
+
+    /// Returns how long a throttled write waits at most. With one time for all lengths, a few
+    /// hundred clients with large values would still write faster than the keys leave.
+    #[inline(never)]
+    pub(crate) fn throttle_time(&self) -> Duration {
+        let time_ms = self.span().len() as u64 * 1000 / THROTTLED_RATE;
+        // The wait counts toward the timeout of the request.
+        let time_ms_max = self.node.tunables.failover_timeout_ms.load(Relaxed) / 4;
+        Duration::from_millis(time_ms.min(time_ms_max).max(1000))
     }
 
     fn is_affected(&self, round: &Round, state: &ConnectionState) -> bool {

@@ -1,12 +1,12 @@
 //! Sends the moving entries, client records and watches of this member's slots to their targets.
 
 use ringhold_cluster::codec::Encode;
-use ringhold_cluster::map::colocation::{Obstacle, Reason, Round};
+use ringhold_cluster::map::colocation::{Colocation, Obstacle, RULES_MAX, Reason, Round};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::error::Fault;
 use ringhold_shard::intents::AttemptId;
-use ringhold_shard::moves::{Page, Pages};
+use ringhold_shard::moves::{Page, Pages, QUICK_WORK_MAX, ROUND_WORK_MAX, WorkLimits};
 use ringhold_types::slot::Slot;
 
 use super::home::is_half_full;
@@ -51,11 +51,7 @@ impl Copy {
             intents,
             walk,
             is_exported: false,
-            pages: if may_slow_keys_stay(round, ctx) {
-                Pages::without_slow_keys()
-            } else {
-                Pages::default()
-            },
+            pages: Pages::within(work_limits(round, ctx)),
             in_flight: None,
             version: 0,
         }
@@ -138,12 +134,35 @@ impl Copy {
     }
 }
 
-/// Moving a few keys out of the home spreads nothing, unless they would fill its node. A prefix
-/// enters with all its keys, or its transactions would stay spread.
-fn may_slow_keys_stay(round: &Round, ctx: &Context<'_>) -> bool {
-    let reasons =
-        ctx.view.map.colocation(round.namespace).into_iter().flat_map(|it| it.learned.values());
-    !round.step.is_inbound()
-        && reasons.filter(|it| **it == Reason::LargeKey).count() < SLOW_KEYS_MAX
-        && !is_half_full(round.namespace, ctx)
+/// Returns how long the round may hold the clients of one entry or hash tag.
+fn work_limits(round: &Round, ctx: &Context<'_>) -> WorkLimits {
+    match ctx.view.map.colocation(round.namespace) {
+        Some(record) if round.step.is_inbound() => limits_to_enter(round, record),
+        Some(record) => limits_to_leave(record, is_half_full(round.namespace, ctx)),
+        None => WorkLimits::default(),
+    }
+}
+
+/// A prefix enters with all its keys, or its transactions would stay spread. A hash tag has one
+/// slot already, so a slow one enters only if an operator has asked for that.
+fn limits_to_enter(round: &Round, record: &Colocation) -> WorkLimits {
+    let is_learned = record.learned.iter().any(|(rule, reason)| {
+        reason.is_optional() && round.step.to.covers(rule) && !round.step.from.covers(rule)
+    });
+    WorkLimits { entry: usize::MAX, tag: if is_learned { QUICK_WORK_MAX } else { usize::MAX } }
+}
+
+/// Moving a few entries out of the home spreads nothing, unless they would fill its node. Only one
+/// slow hash tag stays, because several could grow beyond a move, and then share a node for good.
+fn limits_to_leave(record: &Colocation, is_half_full: bool) -> WorkLimits {
+    let kept_count = record.learned.values().filter(|reason| **reason == Reason::LargeKey).count();
+    // Another attempt at the same entries would hold them for as long, and fail again.
+    let is_stuck = matches!(record.obstacle, Some(Obstacle::Timeout | Obstacle::Memory))
+        && kept_count < RULES_MAX;
+    let may_entry_stay = is_stuck || kept_count < SLOW_KEYS_MAX && !is_half_full;
+    let may_tag_stay = is_stuck || kept_count == 0;
+    WorkLimits {
+        entry: if may_entry_stay { QUICK_WORK_MAX } else { usize::MAX },
+        tag: if may_tag_stay { QUICK_WORK_MAX } else { ROUND_WORK_MAX },
+    }
 }

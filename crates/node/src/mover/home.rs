@@ -207,6 +207,11 @@ impl Census for Home<'_> {
             .count() as u64
     }
 
+    fn tag_sizes(&self) -> Vec<Size> {
+        let home = Slot::home_of(self.namespace);
+        size::of_tags(&self.ctx.shard_of(home), self.namespace, home)
+    }
+
     fn inside(&self, rule: &Rule) -> Size {
         self.in_home(&|key| rule.matches(hash_tag(key)))
     }

@@ -37,6 +37,11 @@ const COOLDOWN_MAX: Duration = Duration::from_hours(24);
 const URGENT_TIME: Duration = Duration::from_secs(30);
 /// A rule with fewer transactions per second makes room for a new one.
 const IDLE_RATE: f64 = 0.01;
+/// A hash tag is slow from this cost of its move on.
+const SLOW_TAG_COST: Duration = Duration::from_millis(250);
+/// Least interval between two releases of large keys that seem to have shrunk. An estimate can be
+/// wrong, and finding a key again holds its clients.
+const RELEASE_INTERVAL: Duration = Duration::from_mins(10);
 
 type Learned = BTreeMap<Rule, Reason>;
 
@@ -50,6 +55,8 @@ pub(super) trait Census {
     fn is_half_full(&self) -> bool;
     /// The number of its keys that may be too large to leave.
     fn large_key_count(&self) -> u64;
+    /// The sizes of its largest hash tags.
+    fn tag_sizes(&self) -> Vec<Size>;
     /// A rule's keys in the home, and in all other slots.
     fn inside(&self, rule: &Rule) -> Size;
     fn outside(&self, rule: &Rule) -> Size;
@@ -85,6 +92,9 @@ pub(super) struct Policy {
     has_news: bool,
     search_at: Instant,
     review_at: Instant,
+    release_at: Instant,
+    /// The least cost of moving the home since its hash tags were last measured.
+    measured_cost: Duration,
     urgent_until: Instant,
     /// Whether the keys that are leaving have outgrown the home.
     pub(super) has_overflowed: bool,
@@ -187,6 +197,19 @@ impl Policy {
             || !census.is_learning()
             || matches!(record.obstacle, Some(Obstacle::LargeKey { .. } | Obstacle::Memory))
             || self.gathering.is_over(census, now)
+            || self.has_slow_tags(census)
+    }
+
+    /// Returns whether several hash tags must leave now, before they grow too large to move.
+    fn has_slow_tags(&mut self, census: &dyn Census) -> bool {
+        let cost_of = |size| move_cost(size, Size::default());
+        let cost = cost_of(census.size());
+        self.measured_cost = self.measured_cost.min(cost);
+        if cost < self.measured_cost + SLOW_TAG_COST / 2 {
+            return false;
+        }
+        self.measured_cost = cost;
+        census.tag_sizes().into_iter().filter(|size| cost_of(*size) >= SLOW_TAG_COST).count() > 1
     }
 
     /// Replaces the rule for all keys with the prefixes that transactions use, as far as they fit.
@@ -258,15 +281,35 @@ impl Policy {
             let parts = parts.iter().take(RULES_MAX.saturating_sub(learned.len()));
             learned.extend(parts.map(|it| (it.clone(), Reason::Transactions)));
         }
-        let large_count = learned.values().filter(|it| **it == Reason::LargeKey).count() as u64;
-        let len = census.size().len;
-        // Several large keys would fill one node, so those that can move must, however slowly.
-        let must_spread =
-            large_count > 1 && len < large_count * ENTRY_LEN_MAX as u64 && census.is_half_full();
-        // If one has shrunk, all are released, and the next rounds find the others again.
-        let may_stay = census.large_key_count() >= large_count && !must_spread;
-        learned.retain(|_, reason| *reason != Reason::LargeKey || may_stay);
+        if self.must_release(&learned, census, now) {
+            learned.retain(|_, reason| *reason != Reason::LargeKey);
+        }
         learned
+    }
+
+    /// Returns whether the large keys should try to leave again. If one has shrunk, all are
+    /// released, and the next rounds find the others again.
+    fn must_release(&mut self, learned: &Learned, census: &dyn Census, now: Instant) -> bool {
+        let large = learned.iter().filter(|(_, reason)| **reason == Reason::LargeKey);
+        let sizes = Vec::from_iter(large.map(|(rule, _)| census.inside(rule)));
+        let large_count = sizes.len() as u64;
+        // Several large keys would fill one node, so those that can move must, however slowly.
+        if large_count > 1
+            && census.size().len < large_count * ENTRY_LEN_MAX as u64
+            && census.is_half_full()
+        {
+            return true;
+        }
+        let is_large_tag = |size: &&Size| {
+            size.key_count > 1 && move_cost(**size, Size::default()) >= SLOW_TAG_COST / 4
+        };
+        let found_count =
+            census.large_key_count() + sizes.iter().filter(is_large_tag).count() as u64;
+        if found_count >= large_count || now < self.release_at {
+            return false;
+        }
+        self.release_at = now.after(RELEASE_INTERVAL);
+        true
     }
 
     /// Adds the rules that have paid for their move, and fit.

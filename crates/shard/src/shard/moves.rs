@@ -5,10 +5,11 @@
 
 mod export;
 mod index;
+mod work;
 
 use std::sync::Arc;
 
-pub use export::{ENTRY_LEN_MAX, Page, Pages, QUICK_LEN_MAX};
+pub use export::{Page, Pages};
 pub(super) use index::LeavingKeys;
 use ringhold_cluster::map::colocation::{Colocations, Phase, Round, Switch};
 use ringhold_cluster::replication::message::Stamp;
@@ -19,6 +20,7 @@ use ringhold_types::entry::Version;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
+pub use work::{ENTRY_LEN_MAX, QUICK_LEN_MAX, QUICK_WORK_MAX, ROUND_WORK_MAX, WorkLimits};
 
 use super::collections::NewCollection;
 use super::content_types::ContentTypes;

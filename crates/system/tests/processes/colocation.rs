@@ -65,6 +65,25 @@ fn databases_that_outgrow_their_node_together_lose_no_entry() {
 }
 
 #[test]
+fn many_clients_with_large_values_do_not_outrun_the_spreading() {
+    let [a, _b, _c] = Cluster::of_three().gathering().bootstrapped(&["--memory", "64MiB"]);
+    gather(&a);
+    let (address, value) = (&a.resp, &"x".repeat(100_000));
+    std::thread::scope(|scope| {
+        for client_idx in 0..50 {
+            scope.spawn(move || {
+                let mut client = Client::connect(address);
+                for idx in 0..14 {
+                    client.send(command(&["SET", &format!("page:{client_idx}:{idx}"), value]));
+                    assert_eq!(client.line(), "+OK");
+                }
+            });
+        }
+    });
+    assert_eq!(a.command("DBSIZE"), 750);
+}
+
+#[test]
 fn script_in_a_whole_database_reaches_all_its_keys_and_other_databases() {
     let [a, b, c] = Cluster::of_three().gathering().bootstrapped(&[]);
     gather(&a);
@@ -222,6 +241,17 @@ fn slow_key_enters_for_a_pin_and_stays_when_its_prefix_leaves() {
     assert_eq!(a.command("ZCARD q:due"), 60_000);
     assert_eq!(a.command("DEL q:due"), 1);
     await_listing(&a, "no keys");
+}
+
+#[test]
+fn database_with_slow_hash_tags_spreads_and_leaves_one_in_its_home() {
+    let [a, _b, _c] = Cluster::of_three().gathering().bootstrapped(&["--memory", "256MiB"]);
+    gather(&a);
+    let set = |idx| format!("SET {{tenant{}}}:{idx} v", idx % 2);
+    assert_eq!(a.pipeline(80_000, set), 80_000);
+    eventually("a spread database", || output(&a, "status").contains("default is spread"));
+    assert_eq!(output(&a, "ns colocation").matches("large-key").count(), 1);
+    assert_eq!(a.command("DBSIZE"), 80_050);
 }
 
 #[test]

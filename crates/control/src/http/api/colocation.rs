@@ -154,7 +154,7 @@ fn describe(obstacle: &Obstacle) -> String {
             "the keys do not fit on their new node: add memory, or pin fewer keys".into()
         }
         Obstacle::LargeKey { rule } => {
-            format!("a key that matches {rule} is too large to move: shrink it, or remove its pin")
+            format!("a key or hash tag that matches {rule} is too large to move: shrink it, or remove its pin")
         }
     }
 }

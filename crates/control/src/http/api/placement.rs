@@ -5,7 +5,7 @@
 
 use ringhold_client::bodies::Placement;
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::colocation::{Colocation, Rule};
+use ringhold_cluster::map::colocation::{Colocation, Reason, Rule};
 use ringhold_cluster::map::layout::CrossSlotRule;
 use ringhold_shard::access::Access;
 use ringhold_types::id::NamespaceId;
@@ -73,6 +73,11 @@ fn why_spread(state: &State, map: &Map, id: NamespaceId, record: &Colocation) ->
         ("the cluster's upgrade is not finished", "feature version 6 is enabled")
     } else if len > state.shared.node.memory_of(id) / 4 {
         ("it is too large for one node", "it fits in a quarter of a node")
+    } else if record.learned.values().any(|reason| *reason == Reason::LargeKey) {
+        (
+            "it has a key or hash tag that is slow to move",
+            "plain Redis clients send most requests, and its other keys can move quickly",
+        )
     } else {
         (
             "the ring is the default",

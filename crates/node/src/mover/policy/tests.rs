@@ -14,6 +14,8 @@ enum Condition {
     Roomy,
     Full,
     Saturated,
+    /// The keys are divided among this many hash tags.
+    Tagged(u64),
 }
 
 impl Census for Sizes {
@@ -35,6 +37,11 @@ impl Census for Sizes {
 
     fn large_key_count(&self) -> u64 {
         0
+    }
+
+    fn tag_sizes(&self) -> Vec<Size> {
+        let Condition::Tagged(count) = self.1 else { return Vec::new() };
+        (0..count).map(|_| self.size().scaled(1, count)).collect()
     }
 
     fn inside(&self, _: &Rule) -> Size {
@@ -218,4 +225,31 @@ fn saturated_namespace_spreads_until_its_load_has_halved() {
     assert_eq!(run.serve(600, &[]), "");
     run.client_rates = [100_000, 0];
     assert_eq!(run.serve(60, &[]), "*");
+}
+
+#[test]
+fn namespace_spreads_before_several_hash_tags_are_too_large_to_move() {
+    for (tag_count, key_count, rules) in
+        [(1, 1_000_000, "*"), (2, 30_000, "*"), (2, 60_000, ""), (100, 1_000_000, "*")]
+    {
+        let condition = Condition::Tagged(tag_count);
+        let mut run = Run { client_rates: [5000, 0], condition, ..Run::default() };
+        assert_eq!(run.serve(5, &[]), "*");
+        run.key_count = key_count;
+        assert_eq!(run.serve(1, &[]), rules, "{key_count} keys in {tag_count} tags");
+    }
+}
+
+#[test]
+fn large_hash_tag_stays_until_it_shrinks_and_is_not_released_again_soon() {
+    let kept = Learned::from([(Rule::only(b"orders"), Reason::LargeKey)]);
+    let mut run = Run { key_count: 900, ..Run::default() };
+    run.record.learned = kept.clone();
+    assert_eq!(run.serve(1, &[]), "");
+    run.record.learned = kept;
+    assert_eq!(run.serve(590, &[]), "orders");
+    run.key_count = 1_000_000;
+    assert_eq!(run.serve(60, &[]), "orders");
+    run.key_count = 900;
+    assert_eq!(run.serve(10, &[]), "");
 }

@@ -10,18 +10,12 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{Slot, hash_tag};
 use ringhold_types::time::UnixTime;
 
+use super::work::{Found, WorkLimits, WorkMeter};
 use crate::shard::ShardState;
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{Base, CollectionEffect, Writer};
 use crate::shard::watch::MovedWatch;
 
-/// A larger entry does not move. Its clients would wait too long, and a string must fit a request.
-pub const ENTRY_LEN_MAX: usize = 60 << 20;
-/// An entry is *slow* if it has more bytes than this, and more work than a round aims for. That is
-/// counted in bytes, and an element costs as much as several hundred.
-pub const QUICK_LEN_MAX: usize = 4 << 20;
-const QUICK_WORK_MAX: usize = 20 << 20;
-const ELEMENT_WORK: usize = 400;
 /// Bytes at which a page is complete, and a collection is split.
 const PAGE_LEN: usize = 32 << 10;
 /// Bytes that a watch counts as, with a long key.
@@ -51,21 +45,14 @@ pub struct Pages {
     complete: VecDeque<Page>,
     open: BTreeMap<Slot, Page>,
     len: usize,
-    refuses_slow_keys: bool,
+    meter: WorkMeter,
 }
 
 impl Pages {
-    /// Starts an export in which a slow entry is an obstacle.
+    /// Starts an export in which work beyond `limits` is an obstacle.
     #[must_use]
-    pub fn without_slow_keys() -> Self {
-        Self { refuses_slow_keys: true, ..Self::default() }
-    }
-
-    fn may_move(&self, entry: &EntryRef<'_>) -> bool {
-        let len = entry.stored_len();
-        let work = || len + ELEMENT_WORK * entry.trees().map_or(0, |it| it.view(UnixTime(0)).len());
-        len <= QUICK_LEN_MAX
-            || len <= ENTRY_LEN_MAX && (work() <= QUICK_WORK_MAX || !self.refuses_slow_keys)
+    pub fn within(limits: WorkLimits) -> Self {
+        Self { meter: WorkMeter::new(limits), ..Self::default() }
     }
 
     /// Returns the bytes of all pages.
@@ -139,7 +126,7 @@ impl Pages {
     ///
     /// # Errors
     ///
-    /// [`Obstacle::LargeKey`] for an entry above [`ENTRY_LEN_MAX`], or a slow one that may stay.
+    /// [`Obstacle::LargeKey`] for an entry or a hash tag that takes too much work.
     pub fn add_entries(
         &mut self,
         shard: &ShardState,
@@ -155,9 +142,16 @@ impl Pages {
                 return;
             }
             let target = target_of(round, slot, entry.key());
+            let key = entry.key();
+            let found = Found {
+                key,
+                len: entry.stored_len(),
+                element_count: entry.trees().map_or(0, |trees| trees.view(UnixTime(0)).len()),
+                fragment: shard.log.seed.key(key).fragment(),
+            };
             match entry.trees() {
-                _ if !self.may_move(&entry) => {
-                    result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(entry.key())) });
+                _ if !self.meter.admit(found) => {
+                    result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(key)) });
                 }
                 Some(trees) => self.add_collection(target, namespace, &entry, trees),
                 None => self.add(target, |page| page.changes.entry(namespace, &entry, types)),
