@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::{Entry, EntryType, Message};
 use raft::{Ready, StateRole};
 use ringhold_types::id::MapIdx;
 
@@ -48,7 +48,7 @@ impl MetaLog {
             let mut immediate = ready.take_messages();
             let mut held = ready.take_persisted_messages();
             let hard = self.hard();
-            if self.durability == Durability::Disk && ready.must_sync() {
+            if self.durability == Durability::Disk && self.must_persist(&ready) {
                 // A sole voter becomes leader in the same step that starts its term. Hold its
                 // messages too, so that none carries a term that a crash could lose.
                 if (hard.0, hard.1) != (self.persisted_hard.0, self.persisted_hard.1) {
@@ -105,13 +105,21 @@ impl MetaLog {
         }
     }
 
+    /// Raft needs no commit index on the disk. But a voter that restarts without the commit of a
+    /// change of members would wait for a quorum of the old voters, which may be gone.
+    fn must_persist(&self, ready: &Ready) -> bool {
+        let is_new_change = |entry: &Entry| {
+            entry.get_entry_type() != EntryType::EntryNormal && entry.index > self.persisted_hard.2
+        };
+        ready.must_sync() || ready.committed_entries().iter().any(is_new_change)
+    }
+
     fn hard(&self) -> (u64, u64, u64) {
         let hard = self.raw.raft.hard_state();
         (hard.term, hard.vote, hard.commit)
     }
 
-    /// Builds the disk write for `ready`. A change to the commit index alone is not written until
-    /// the next record.
+    /// Builds the disk write for `ready`. Its record also has the commit index.
     fn persist(&mut self, ready: &Ready) -> Persist {
         let entries: Vec<LogEntry> = ready.entries().iter().map(LogEntry::from_raft).collect();
         let mut hard = PersistentState::from_raft(&self.raw.raft.hard_state());

@@ -20,6 +20,15 @@ pub(super) fn three_voters(seed: u64, durability: Durability) -> World {
 }
 
 #[test]
+fn new_voters_form_a_quorum_without_the_first_after_a_crash_of_all() {
+    let mut world = three_voters(1, Durability::Disk);
+    [1, 2, 3].into_iter().for_each(|id| world.crash(RaftId(id)));
+    [2, 3].into_iter().for_each(|id| world.restart(RaftId(id)));
+    assert!(world.until(10_000_000, |world| world.established().is_some()).is_some());
+    world.check();
+}
+
+#[test]
 fn single_voter_leads_without_tick_or_message() {
     let mut world = World::new(1);
     let id = world.bootstrap(1, Durability::Memory);
