@@ -34,6 +34,19 @@ fn check(line: &str, expected: &[&str]) {
 }
 
 #[test]
+fn volatile_policy_logs_every_entry_however_it_is_given() {
+    for line in [
+        "ringhold|redis-server|--dir|/d|--maxmemory-policy|volatile-lru",
+        "ringhold|redis-server|--dir|/d|--maxmemory-policy=volatile-lru",
+        "ringhold|redis-server|--dir|/d|--maxmemory-policy volatile-lru",
+        "RINGHOLD_MAXMEMORY_POLICY=volatile-lru|ringhold|redis-server|--dir|/d",
+    ] {
+        check(line, &["--write-log=all"]);
+    }
+    check("ringhold|redis-server|--dir|/d|--maxmemory-policy|allkeys-lru", &["!--write-log"]);
+}
+
+#[test]
 fn flags_of_redis_become_those_of_serve() {
     check("ringhold|serve|--memory|1GiB", &["serve --memory 1GiB", "!--resp"]);
     check(

@@ -264,7 +264,7 @@ impl<'a> Translator<'a> {
         if self.all("save").any(|it| it.words().iter().skip(1).step_by(2).any(|it| it != "1")) {
             self.problems.warn("`save` uses its shortest interval, whatever the number of changes");
         }
-        if self.last("maxmemory-policy").is_some_and(|it| it.has_word("volatile-ttl")) {
+        if self.policy().is_ok_and(|name| name.as_deref() == Some("volatile-ttl")) {
             self.problems.warn(
                 "`volatile-ttl` evicts the least used keys with a TTL, not those that expire first",
             );
@@ -335,13 +335,23 @@ impl<'a> Translator<'a> {
             self.set_default("restore-backup", "true");
         }
         // Redis saves the keys with a TTL too, and no backup is restored beside a write log.
-        let policy = self.last("maxmemory-policy").map(Directive::value).transpose()?;
-        if policy.is_some_and(|name| name.to_string_lossy().to_lowercase().starts_with("volatile"))
+        if self.policy()?.is_some_and(|name| name.starts_with("volatile"))
             && surroundings.value("snapshot-dir").is_none_or(|path| path != NO_DIRECTORY)
         {
             self.set_default("write-log", "all");
         }
         Ok(())
+    }
+
+    /// Returns the eviction policy in lower case. `serve` has that flag too, so on the command line
+    /// it is no directive.
+    fn policy(&self) -> anyhow::Result<Option<String>> {
+        const NAME: &str = "maxmemory-policy";
+        let given = self.surroundings.value(NAME).map(|name| name.to_string_lossy().into_owned());
+        let directive = self.last(NAME).map(Directive::text).transpose()?;
+        let configured = || Some(self.surroundings.configured(NAME)?.as_str()?.to_owned());
+        let policy = if self.surroundings.has_flag(NAME) { given } else { directive.or(given) };
+        Ok(policy.or_else(configured).map(|name| name.to_lowercase()))
     }
 
     /// Makes the node log all entries if Redis would, and returns whether it does.
