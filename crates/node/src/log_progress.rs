@@ -78,6 +78,7 @@ pub(crate) struct Progress {
     is_stall_long: bool,
     is_late: bool,
     is_left_behind: bool,
+    lacks_space: bool,
     sent: Option<(LogChange, Instant)>,
 }
 
@@ -91,6 +92,8 @@ pub struct LogSummary {
     pub is_compacting: bool,
     /// Whether the disk is slow or fails, or the log has yet to make up for that.
     pub is_stalled: bool,
+    /// Whether the disk has no room for the second log that a recovery writes.
+    pub lacks_space: bool,
     /// Why the last write has failed.
     pub error: Option<String>,
 }
@@ -136,8 +139,16 @@ impl LogProgress {
             files_len: progress.files_len,
             is_compacting: progress.is_compacting,
             is_stalled: progress.is_stall_long || progress.has_lost_records,
+            lacks_space: progress.lacks_space,
             error: progress.error.clone(),
         }
+    }
+
+    /// Records the free bytes of the disk, beside the bytes of the node's entries.
+    pub fn note_space(&self, free_len: u64, used_len: u64) {
+        let mut progress = self.lock();
+        // The logged entries are about as large as the smaller of the two.
+        progress.lacks_space = free_len < progress.files_len.min(used_len);
     }
 
     /// Makes the writer sync all changes so far, and returns the point that follows them.

@@ -48,6 +48,7 @@ const HARMLESS_PROBLEMS: &[&str] = &[
     "quota-low",
     "restore-failed",
     "settings-differ",
+    "write-log-space",
 ];
 
 /// The flags of `cluster resize`.

@@ -7,7 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use ringhold_testkit::server::{Server, exe, ringhold};
-use ringhold_testkit::{Client, Folder, Process, any_port, eventually, free_address, is_error};
+use ringhold_testkit::{
+    Client, Folder, Process, any_port, eventually, free_address, is_error, try_send,
+};
 use ringhold_types::prng::Prng;
 use ringhold_wire::rdb::writer::{Format, Writer};
 use rustix::process::Signal;
@@ -20,7 +22,8 @@ fn spawn_with(program: &mut Command, folder: &Folder, address: &str, flags: &[&s
     Process::spawn(
         program
             .args(["redis-server", "--maxmemory", "64mb", "--io-threads", "1", "--resp", address])
-            .args(["--http", "none", "--resp-cluster", "none", "--peer", &any_port()])
+            .args(["--resp-cluster", "none", "--peer", &any_port()])
+            .args(if flags.contains(&"--http") { &[][..] } else { &["--http", "none"] })
             .args(flags)
             .current_dir(folder.arg(""))
             .env_clear(),
@@ -427,6 +430,23 @@ fn write_log_is_compacted_before_it_fills_a_small_disk() {
     for idx in 0..800 {
         assert_eq!(client.request(&format!("SET k{} {value}", idx % 20)), "+OK", "write {idx}");
     }
+}
+
+#[test]
+fn health_warns_while_the_disk_has_no_room_to_load_the_write_log() {
+    let folder = Folder::default();
+    let http = free_address();
+    let Some((_process, mut client)) = start_on_small_disk(&folder, &["--http", &http]) else {
+        return println!("skipped: this user cannot mount a file system");
+    };
+    let value = "v".repeat(50_000);
+    for idx in 0..150 {
+        assert_eq!(client.request(&format!("SET k{idx} {value}")), "+OK", "write {idx}");
+    }
+    eventually("a warning", || {
+        try_send(&http, "GET /v1/cluster/health", "")
+            .is_some_and(|(_, body)| body.contains("write-log-space"))
+    });
 }
 
 #[test]

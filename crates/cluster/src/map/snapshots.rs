@@ -90,14 +90,14 @@ impl Map {
             Some((record.finding, record.rank()))
         };
         let returned = config.isr.iter().copied().filter(|member| self.has_returned(*member));
-        // A node cannot restore the slot while its new log takes no writes.
-        let is_stalled = |member: &Member| {
-            let successor = self.node(member.node).map(|record| record.member(member.node));
-            let record = successor.and_then(|successor| self.write_log(successor));
-            record.is_some_and(|record| record.status != LogStatus::Current)
+        let order = |member: &Member| {
+            let finding = self.finding(*member);
+            let is_outdated = finding == Finding::OnlyLog && self.has_later_log(config, *member);
+            // A node cannot restore the slot while its new log takes no writes.
+            let is_stalled = self.successor_status(*member) != LogStatus::Current;
+            (finding, is_outdated, rank_of(member), is_stalled, config.primary != Some(*member))
         };
-        let rank = |it: &Member| (rank_of(it), is_stalled(it), config.primary != Some(*it));
-        let next = returned.min_by_key(rank)?;
+        let next = returned.min_by_key(order)?;
         let Some((finding, rank)) = rank_of(&next) else { return Some(next) };
         let is_better = |member: &Member| {
             self.may_return(member.node)

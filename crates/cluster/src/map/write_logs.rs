@@ -17,6 +17,9 @@ use super::{Map, SlotConfig};
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::mutants::{Rule, without};
 
+/// Logs that were in sync end within a second of each other. The rest is for their clocks.
+const WRITTEN_GAP_MS_MAX: u64 = 3000;
+
 /// How much of a member's replicas its log has, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogStatus {
@@ -54,8 +57,10 @@ pub struct LogRecord {
     /// The last stable point that it has synced.
     pub confirmed: u64,
     pub finding: Finding,
+    /// The Unix time of the last write to the files that its successor has found.
+    pub written_ms: u64,
 }
-encoded_struct!(LogRecord { status, synced, confirmed, finding });
+encoded_struct!(LogRecord { status, synced, confirmed, finding, written_ms });
 
 impl LogRecord {
     /// Returns a key that sorts the better log first. The log of a member that has failed before
@@ -76,14 +81,14 @@ pub enum LogChange {
     /// Asks all members to sync up to `point`.
     Want { point: u64 },
     /// Lets the other replicas go first, because of what the predecessor `saved` has left.
-    Defer { saved: Member, finding: Finding },
+    Defer { saved: Member, finding: Finding, written_ms: u64 },
     /// Ends the member's time as a [reserve](super::reserves) in the maps up to `as_of`.
     Release { as_of: MapIdx },
 }
 encoded_enum!(LogChange, "log change" {
     1 => Report { status, synced, wanted },
     2 => Want { point },
-    3 => Defer { saved, finding },
+    3 => Defer { saved, finding, written_ms },
     4 => Release { as_of },
 });
 
@@ -147,6 +152,30 @@ impl Map {
         })
     }
 
+    /// Returns whether the log of the dead `member` ends long before one that is as good, and that
+    /// another node can load. It may then be an older copy, as from a volume snapshot.
+    pub(super) fn has_later_log(&self, config: &SlotConfig, member: Member) -> bool {
+        let Some(own) = self.write_log(member) else { return false };
+        let is_later = |other: LogRecord| {
+            other.finding == Finding::OnlyLog
+                && other.status <= own.status
+                && other.written_ms > own.written_ms.saturating_add(WRITTEN_GAP_MS_MAX)
+        };
+        config.isr.iter().any(|&other| {
+            self.has_returned(other)
+                && self.write_log(other).is_some_and(is_later)
+                && !matches!(self.successor_status(other), LogStatus::Stalled | LogStatus::Behind)
+        })
+    }
+
+    /// Returns the status of the log of the node's present process. One that has not reported yet
+    /// counts as current.
+    pub(super) fn successor_status(&self, member: Member) -> LogStatus {
+        let successor = self.node(member.node).map(|record| record.member(member.node));
+        let record = successor.and_then(|successor| self.write_log(successor));
+        record.map_or(LogStatus::Current, |record| record.status)
+    }
+
     pub(crate) fn logs_promptly(&self, member: Member) -> bool {
         self.is_alive(member)
             && self.write_log(member).is_some_and(|record| record.status == LogStatus::Current)
@@ -175,10 +204,13 @@ impl Map {
                 self.advance_stable_point(by);
             }
             LogChange::Want { point } => logs.wanted = logs.wanted.max(point),
-            LogChange::Defer { saved, finding } if saved.node == by.node && saved != by => {
+            LogChange::Defer { saved, finding, written_ms }
+                if saved.node == by.node && saved != by =>
+            {
                 // A member without a log may have left a damaged snapshot.
                 let record = logs.records.entry(saved).or_default();
                 record.finding = record.finding.max(finding);
+                record.written_ms = record.written_ms.max(written_ms);
             }
             LogChange::Defer { .. } => {}
             LogChange::Release { as_of } => {

@@ -87,6 +87,8 @@ pub(crate) struct Storage {
     /// Whether the disk of the write log is slow or fails, and whether writes fail for that reason.
     pub(super) is_log_stalled: bool,
     pub(super) is_log_failing: bool,
+    /// Whether that disk has no room for the second log that a recovery writes.
+    pub(super) lacks_log_space: bool,
     /// The namespaces that may have such entries.
     pub(crate) protected: Vec<String>,
     /// Those of them whose quota is nearly used up.
@@ -140,6 +142,7 @@ impl Storage {
             is_unsaved: has_protected && config.data_dir.is_some() && config.snapshot_dir.is_none(),
             is_log_stalled: node.write_log.summary().is_stalled,
             is_log_failing: node.write_log.state.brake() == Brake::Refuse,
+            lacks_log_space: node.write_log.summary().lacks_space,
             at_quota: at_quota.map(|it| it.0.name.clone()).collect(),
             protected: usages.into_iter().map(|it| it.0.name).collect(),
         }

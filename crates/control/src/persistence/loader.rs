@@ -19,7 +19,7 @@ use ringhold_node::snapshot::restart::{RestartStep, WarmRestart, is_last_snapsho
 use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
 
-use super::recovery::{Recovered, Recovery, remove_interrupted};
+use super::recovery::{Recovered, Recovery, open, remove_interrupted};
 use super::{BUFFER_LEN, LogFiles, Progress, SnapshotDir, await_backlog, skip_command};
 use ringhold_host::clock::boot_time;
 use ringhold_server::shared::Shared;
@@ -181,7 +181,8 @@ impl Task {
     }
 
     fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
-        if self.restart.defer(request, Finding::OnlyLog, map) {
+        // The replay reports a file that cannot be opened.
+        if self.restart.defer_log(request, open(&files.for_replay()).unwrap_or_default(), map) {
             return;
         }
         let is_canceled = &|| self.is_canceled();

@@ -11,11 +11,15 @@ use ringhold_host::clock::boot_time;
 use ringhold_node::write_log::writer::{COMPACTION_LEN_MIN, LogWriter, WriterStep};
 use ringhold_server::shared::Shared;
 use ringhold_types::id::MapIdx;
+use ringhold_types::time::{Duration, Instant};
 use tracing::{error, info};
 
 use super::log_files::LogFiles;
 use super::space::Space;
 use super::{SavedNamespace, SnapshotDir};
+
+/// Interval at which the free space is measured for the health check.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the names and settings of a node's namespaces.
 type Describe = fn(&Shared) -> Vec<SavedNamespace>;
@@ -52,6 +56,7 @@ impl LogThread {
             described_at: None,
             files: None,
             failure: None,
+            measure_at: Instant(0),
             is_stopping: Arc::clone(&is_stopping),
         };
         let thread = thread::Builder::new().name("write-log".to_owned()).spawn(|| task.run())?;
@@ -79,6 +84,7 @@ struct Task {
     files: Option<LogFiles>,
     /// The kind of the last error, while writes fail.
     failure: Option<io::ErrorKind>,
+    measure_at: Instant,
     is_stopping: Arc<AtomicBool>,
 }
 
@@ -124,11 +130,22 @@ impl Task {
             {
                 shards.outbox.send_command(command);
             }
+            self.measure_space();
             match wait {
                 Some(Some(until)) => thread::park_timeout(until.since(boot_time())),
                 Some(None) => thread::park(),
                 None => {}
             }
+        }
+    }
+
+    /// Runs on this thread, because a disk that hangs must not stop any other.
+    fn measure_space(&mut self) {
+        let Shared { node, config, .. } = &*self.shared;
+        let now = boot_time();
+        if now >= self.measure_at {
+            self.measure_at = now.after(SPACE_INTERVAL);
+            node.write_log.note_space(self.dir.space(config).available_len(), node.budget.used());
         }
     }
 

@@ -11,6 +11,8 @@
 //! The caller polls again after a failed load of the [last snapshot](is_last_snapshot) only once an
 //! operator has removed the file.
 
+use std::io::Read;
+
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
@@ -22,6 +24,7 @@ use ringhold_types::id::Member;
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
+use crate::write_log::outline::Outline;
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub struct WarmRestart {
     loaded_point: u64,
     /// The predecessor whose files must wait for those of other nodes, and why.
     deferred: Option<(Member, Finding)>,
+    /// The Unix time of the last write to its log.
+    written_ms: u64,
     has_tried_retained: bool,
 }
 
@@ -70,6 +75,7 @@ impl WarmRestart {
             loaded: SlotSet::default(),
             loaded_point: 0,
             deferred: None,
+            written_ms: 0,
             has_tried_retained: false,
         }
     }
@@ -92,6 +98,21 @@ impl WarmRestart {
         true
     }
 
+    /// Like [`Self::defer`], for a predecessor that has left only the write log in `files`.
+    pub fn defer_log(
+        &mut self,
+        request: &LoadRequest,
+        files: impl IntoIterator<Item = impl Read>,
+        map: &Map,
+    ) -> bool {
+        let is_deferred = self.defer(request, Finding::OnlyLog, map);
+        // A lone node has no other log to compare it with, and saves the time.
+        if is_deferred && map.nodes().count() > 1 {
+            self.written_ms = Outline::read(files, u64::MAX).mark.wall_ms;
+        }
+        is_deferred
+    }
+
     /// Returns the next step, given the view that the shards have applied. A load waits until the
     /// node's clock is confirmed, because one that is ahead would expire entries.
     pub fn poll(&mut self, view: &View, node: &NodeState) -> RestartStep {
@@ -108,7 +129,7 @@ impl WarmRestart {
             && map.finding(saved) < finding
             && !map.holds_no_slots(saved)
         {
-            let change = LogChange::Defer { saved, finding };
+            let change = LogChange::Defer { saved, finding, written_ms: self.written_ms };
             return RestartStep::Propose(Command::WriteLog { by: *me, change });
         }
         let is_predecessor = |member: &Member| member.node == me.node && member != me;

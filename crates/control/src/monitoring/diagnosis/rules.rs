@@ -442,6 +442,16 @@ pub(super) const RULES: &[Rule] = &[
         remedy: "Check the free space and the speed of the disk with --snapshot-dir on NAME.",
     },
     Rule {
+        code: "write-log-space",
+        status: Status::Warning,
+        alert: Some(("WriteLogSpace", 5)),
+        meaning: "A node has too little free disk space to load its write log after a crash.",
+        detect: |it| {
+            nodes_are(&it.nodes_with(|it| it.storage.lacks_log_space), "short of disk space")
+        },
+        remedy: "Free as much space in --snapshot-dir on NAME as `write_log_bytes` in INFO shows.",
+    },
+    Rule {
         code: "no-snapshots",
         status: Status::Warning,
         alert: Some(("NoSnapshots", 15)),

@@ -45,6 +45,14 @@ fn problem_of_any_node_is_a_problem_of_the_cluster() {
         ),
         (3, Condition { lagging_peers: vec!["b".into()], ..fine() }, Some(("slow-links", warning))),
         (3, Condition { undeclared: vec!["b".into()], ..fine() }, Some(("undeclared", critical))),
+        (
+            3,
+            Condition {
+                storage: Storage { lacks_log_space: true, ..Storage::default() },
+                ..fine()
+            },
+            Some(("write-log-space", warning)),
+        ),
         (1, volatile(), None),
         (2, volatile(), Some(("no-data-dir", warning))),
         (3, volatile(), None),

@@ -126,7 +126,7 @@ impl Node {
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
         let has_logged = !log.is_empty() || request.has_missed_writes(map);
         if !has_snapshot && has_logged && request.purpose == Purpose::Restore {
-            if !snapshots.restart.defer(request, Finding::OnlyLog, map) {
+            if !snapshots.restart.defer_log(request, log.iter().map(Vec::as_slice), map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {

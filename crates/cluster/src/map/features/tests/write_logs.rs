@@ -26,7 +26,10 @@ fn return_with_log(map: &mut Map, name: &str, saved: Member) -> Member {
 }
 
 fn defer(map: &mut Map, by: Member, saved: Member, finding: Finding) {
-    apply(map, Command::WriteLog { by, change: LogChange::Defer { saved, finding } });
+    apply(
+        map,
+        Command::WriteLog { by, change: LogChange::Defer { saved, finding, written_ms: 0 } },
+    );
 }
 
 fn next_files(map: &Map) -> Option<Member> {
@@ -97,6 +100,21 @@ fn node_whose_disk_is_full_lets_the_other_replica_go_first() {
     assert_eq!(next_files(&map), Some(a));
     report(&mut map, successor, LogStatus::Stalled, 0);
     assert_eq!(next_files(&map), Some(b));
+}
+
+#[test]
+fn log_from_an_older_volume_snapshot_goes_after_that_of_the_backup() {
+    for (written_ms, is_primary_first) in [(59_000, true), (50_000, false)] {
+        let (mut map, a, b) = logging_pair();
+        let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
+        map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+        for (name, saved, written_ms) in [("a", a, written_ms), ("b", b, 60_000)] {
+            let by = start_with(&mut map, name, |_| {});
+            let change = LogChange::Defer { saved, finding: Finding::OnlyLog, written_ms };
+            apply(&mut map, Command::WriteLog { by, change });
+        }
+        assert_eq!(next_files(&map), Some(if is_primary_first { a } else { b }));
+    }
 }
 
 #[test]
