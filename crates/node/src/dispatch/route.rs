@@ -186,7 +186,7 @@ fn check_moves(request: &Request<'_>, state: &ConnectionState) -> Flow {
     Wait::FullHome.when(
         request.node.layouts().is_any_throttled()
             && request.is_throttled(state)
-            && !request.has_waited(request.throttle_time()),
+            && !request.has_waited(request.throttle_time(state)),
     )
 }
 

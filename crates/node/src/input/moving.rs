@@ -77,8 +77,8 @@ impl Request<'_> {
     /// Returns how long a throttled write waits at most. With one time for all lengths, a few
     /// hundred clients with large values would still write faster than the keys leave.
     #[inline(never)]
-    pub(crate) fn throttle_time(&self) -> Duration {
-        let time_ms = self.span().len() as u64 * 1000 / THROTTLED_RATE;
+    pub(crate) fn throttle_time(&self, state: &ConnectionState) -> Duration {
+        let time_ms = self.sent_len(state) as u64 * 1000 / THROTTLED_RATE;
         // The wait counts toward the timeout of the request.
         let time_ms_max = self.node.tunables.failover_timeout_ms.load(Relaxed) / 4;
         Duration::from_millis(time_ms.min(time_ms_max).max(1000))

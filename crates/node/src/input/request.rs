@@ -89,6 +89,16 @@ impl<'a> Request<'a> {
         self.waiting_since.is_some_and(|since| self.now.instant.since(since) >= time)
     }
 
+    /// Returns the bytes that the request brings to its slots. `EXEC` brings those of its queue.
+    #[inline]
+    pub(crate) fn sent_len(&self, state: &ConnectionState) -> usize {
+        match (self.command, &state.transaction) {
+            (Some((CommandId::Exec, _)), Some(queue)) => queue.buffered_len(),
+            (_, Some(_)) => 0,
+            (_, None) => self.span().len(),
+        }
+    }
+
     /// Returns `None` if an HTTP request names an unknown namespace.
     pub(crate) fn namespace(&self, state: &ConnectionState) -> Option<NamespaceId> {
         if state.is_http() { self.http()?.namespace(self.node) } else { Some(state.namespace) }

@@ -138,31 +138,39 @@ impl Copy {
 fn work_limits(round: &Round, ctx: &Context<'_>) -> WorkLimits {
     match ctx.view.map.colocation(round.namespace) {
         Some(record) if round.step.is_inbound() => limits_to_enter(round, record),
-        Some(record) => limits_to_leave(record, is_half_full(round.namespace, ctx)),
+        Some(record) => limits_to_leave(round, record, ctx),
         None => WorkLimits::default(),
     }
 }
 
-/// A prefix enters with all its keys, or its transactions would stay spread. A hash tag has one
-/// slot already, so a slow one enters only if an operator has asked for that.
-fn limits_to_enter(round: &Round, record: &Colocation) -> WorkLimits {
-    let is_learned = record.learned.iter().any(|(rule, reason)| {
-        reason.is_optional() && round.step.to.covers(rule) && !round.step.from.covers(rule)
+/// A prefix enters with all its keys, or its transactions would stay spread. A whole namespace
+/// enters only to save CPU time, which is not worth a slow hash tag.
+fn limits_to_enter(Round { step, .. }: &Round, record: &Colocation) -> WorkLimits {
+    let entering =
+        record.learned.iter().filter(|(rule, _)| step.to.covers(rule) && !step.from.covers(rule));
+    let tag_limits = entering.map(|(_, reason)| match reason {
+        Reason::Clients => QUICK_WORK_MAX,
+        Reason::Transactions | Reason::LongTransaction => ROUND_WORK_MAX,
+        Reason::LargeKey | Reason::Layout => usize::MAX,
     });
-    WorkLimits { entry: usize::MAX, tag: if is_learned { QUICK_WORK_MAX } else { usize::MAX } }
+    WorkLimits { entry: usize::MAX, tag: tag_limits.min().unwrap_or(usize::MAX) }
 }
 
 /// Moving a few entries out of the home spreads nothing, unless they would fill its node. Only one
-/// slow hash tag stays, because several could grow beyond a move, and then share a node for good.
-fn limits_to_leave(record: &Colocation, is_half_full: bool) -> WorkLimits {
-    let kept_count = record.learned.values().filter(|reason| **reason == Reason::LargeKey).count();
+/// slow hash tag of all namespaces stays, because several could grow beyond a move, and their homes
+/// would then share a node for good.
+fn limits_to_leave(round: &Round, record: &Colocation, ctx: &Context<'_>) -> WorkLimits {
+    let kept_count = |record: &Colocation| {
+        record.learned.values().filter(|reason| **reason == Reason::LargeKey).count()
+    };
     // Another attempt at the same entries would hold them for as long, and fail again.
     let is_stuck = matches!(record.obstacle, Some(Obstacle::Timeout | Obstacle::Memory))
-        && kept_count < RULES_MAX;
-    let may_entry_stay = is_stuck || kept_count < SLOW_KEYS_MAX && !is_half_full;
-    let may_tag_stay = is_stuck || kept_count == 0;
+        && kept_count(record) < RULES_MAX;
+    let may_entry_stay = kept_count(record) < SLOW_KEYS_MAX && !is_half_full(round.namespace, ctx);
+    let mut records = ctx.view.map.colocations().namespaces.values();
+    let may_tag_stay = records.all(|record| kept_count(record) == 0);
     WorkLimits {
-        entry: if may_entry_stay { QUICK_WORK_MAX } else { usize::MAX },
-        tag: if may_tag_stay { QUICK_WORK_MAX } else { ROUND_WORK_MAX },
+        entry: if is_stuck || may_entry_stay { QUICK_WORK_MAX } else { usize::MAX },
+        tag: if is_stuck || may_tag_stay { QUICK_WORK_MAX } else { ROUND_WORK_MAX },
     }
 }

@@ -212,6 +212,12 @@ impl Census for Home<'_> {
         size::of_tags(&self.ctx.shard_of(home), self.namespace, home)
     }
 
+    fn other_tag_sizes(&self) -> Vec<Size> {
+        let ids = self.ctx.view.map.colocations().namespaces.keys();
+        let others = ids.filter(|id| **id != self.namespace);
+        others.flat_map(|&namespace| Home { namespace, ctx: self.ctx }.tag_sizes()).collect()
+    }
+
     fn inside(&self, rule: &Rule) -> Size {
         self.in_home(&|key| rule.matches(hash_tag(key)))
     }

@@ -55,8 +55,9 @@ pub(super) trait Census {
     fn is_half_full(&self) -> bool;
     /// The number of its keys that may be too large to leave.
     fn large_key_count(&self) -> u64;
-    /// The sizes of its largest hash tags.
+    /// The sizes of its largest hash tags, and of those in the node's other homes.
     fn tag_sizes(&self) -> Vec<Size>;
+    fn other_tag_sizes(&self) -> Vec<Size>;
     /// A rule's keys in the home, and in all other slots.
     fn inside(&self, rule: &Rule) -> Size;
     fn outside(&self, rule: &Rule) -> Size;
@@ -93,6 +94,8 @@ pub(super) struct Policy {
     search_at: Instant,
     review_at: Instant,
     release_at: Instant,
+    /// The bytes of the home when its large keys were last released for filling the node.
+    released_len: u64,
     /// The least cost of moving the home since its hash tags were last measured.
     measured_cost: Duration,
     urgent_until: Instant,
@@ -200,7 +203,8 @@ impl Policy {
             || self.has_slow_tags(census)
     }
 
-    /// Returns whether several hash tags must leave now, before they grow too large to move.
+    /// Returns whether a slow hash tag shares its node with another, and so must leave before both
+    /// are too large to move.
     fn has_slow_tags(&mut self, census: &dyn Census) -> bool {
         let cost_of = |size| move_cost(size, Size::default());
         let cost = cost_of(census.size());
@@ -209,7 +213,12 @@ impl Policy {
             return false;
         }
         self.measured_cost = cost;
-        census.tag_sizes().into_iter().filter(|size| cost_of(*size) >= SLOW_TAG_COST).count() > 1
+        let is_slow = |size: &Size| cost_of(*size) >= SLOW_TAG_COST;
+        match census.tag_sizes().into_iter().filter(is_slow).count() {
+            0 => false,
+            1 => census.other_tag_sizes().iter().any(is_slow),
+            _ => true,
+        }
     }
 
     /// Replaces the rule for all keys with the prefixes that transactions use, as far as they fit.
@@ -294,10 +303,15 @@ impl Policy {
         let sizes = Vec::from_iter(large.map(|(rule, _)| census.inside(rule)));
         let large_count = sizes.len() as u64;
         // Several large keys would fill one node, so those that can move must, however slowly.
+        // The others get their next try once the home has grown.
+        let len = census.size().len;
+        self.released_len = self.released_len.min(len);
         if large_count > 1
-            && census.size().len < large_count * ENTRY_LEN_MAX as u64
+            && len < large_count * ENTRY_LEN_MAX as u64
+            && len > self.released_len + self.released_len / 16
             && census.is_half_full()
         {
+            self.released_len = len;
             return true;
         }
         let is_large_tag = |size: &&Size| {

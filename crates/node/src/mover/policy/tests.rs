@@ -8,7 +8,7 @@ use crate::colocation::samples::{Samples, tags_of};
 /// Every rule has the same number of keys, and the home takes a thousand.
 struct Sizes(u64, Condition);
 
-#[derive(Clone, Copy, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Condition {
     #[default]
     Roomy,
@@ -16,6 +16,9 @@ enum Condition {
     Saturated,
     /// The keys are divided among this many hash tags.
     Tagged(u64),
+    /// They have one hash tag, and so do those of another home.
+    TaggedTwice,
+    HalfFull,
 }
 
 impl Census for Sizes {
@@ -32,7 +35,7 @@ impl Census for Sizes {
     }
 
     fn is_half_full(&self) -> bool {
-        false
+        self.1 == Condition::HalfFull
     }
 
     fn large_key_count(&self) -> u64 {
@@ -40,8 +43,12 @@ impl Census for Sizes {
     }
 
     fn tag_sizes(&self) -> Vec<Size> {
-        let Condition::Tagged(count) = self.1 else { return Vec::new() };
+        let Condition::Tagged(count) = self.1 else { return self.other_tag_sizes() };
         (0..count).map(|_| self.size().scaled(1, count)).collect()
+    }
+
+    fn other_tag_sizes(&self) -> Vec<Size> {
+        if self.1 == Condition::TaggedTwice { vec![self.size()] } else { Vec::new() }
     }
 
     fn inside(&self, _: &Rule) -> Size {
@@ -229,14 +236,17 @@ fn saturated_namespace_spreads_until_its_load_has_halved() {
 
 #[test]
 fn namespace_spreads_before_several_hash_tags_are_too_large_to_move() {
-    for (tag_count, key_count, rules) in
-        [(1, 1_000_000, "*"), (2, 30_000, "*"), (2, 60_000, ""), (100, 1_000_000, "*")]
-    {
-        let condition = Condition::Tagged(tag_count);
+    for (condition, key_count, rules) in [
+        (Condition::Tagged(1), 1_000_000, "*"),
+        (Condition::Tagged(2), 30_000, "*"),
+        (Condition::Tagged(2), 60_000, ""),
+        (Condition::Tagged(100), 1_000_000, "*"),
+        (Condition::TaggedTwice, 30_000, ""),
+    ] {
         let mut run = Run { client_rates: [5000, 0], condition, ..Run::default() };
         assert_eq!(run.serve(5, &[]), "*");
         run.key_count = key_count;
-        assert_eq!(run.serve(1, &[]), rules, "{key_count} keys in {tag_count} tags");
+        assert_eq!(run.serve(1, &[]), rules, "{key_count} keys, {condition:?}");
     }
 }
 
@@ -252,4 +262,15 @@ fn large_hash_tag_stays_until_it_shrinks_and_is_not_released_again_soon() {
     assert_eq!(run.serve(60, &[]), "orders");
     run.key_count = 900;
     assert_eq!(run.serve(10, &[]), "");
+}
+
+#[test]
+fn hash_tags_that_fill_a_node_are_released_once_for_each_growth() {
+    let kept = Learned::from([b"a", b"b"].map(|tag| (Rule::only(tag), Reason::LargeKey)));
+    let mut run = Run { condition: Condition::HalfFull, ..Run::default() };
+    for (key_count, rules) in [(900_000, ""), (900_000, "a b"), (1_000_000, "")] {
+        run.record.learned = kept.clone();
+        run.key_count = key_count;
+        assert_eq!(run.serve(20, &[]), rules, "{key_count}");
+    }
 }
