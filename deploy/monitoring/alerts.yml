@@ -283,6 +283,13 @@ groups:
         annotations:
           summary: "The disk of a write log is full or slow, so its slots have one log fewer."
           description: "Check the free space and the speed of the disk with --snapshot-dir on {{ $labels.instance }}."
+      - alert: RingholdWriteLogSpace
+        expr: ringhold_health_problem{code="write-log-space"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node has too little free disk space to load its write log after a crash."
+          description: "Free as much space in --snapshot-dir on {{ $labels.instance }} as `write_log_bytes` in INFO shows."
       - alert: RingholdNoSnapshots
         expr: ringhold_health_problem{code="no-snapshots"} > 0
         for: 15m

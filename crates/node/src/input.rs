@@ -8,6 +8,7 @@ pub(crate) mod footprint;
 pub(crate) mod memcache;
 pub(crate) mod moving;
 pub(crate) mod request;
+mod unlogged;
 pub(crate) mod unread;
 
 use std::ops::Range;

@@ -84,6 +84,7 @@ pub(crate) struct Progress {
 
 /// The state of the log, for an operator.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct LogSummary {
     /// [`Scope::Off`] until the cluster has feature version 6.
     pub scope: Scope,
@@ -144,11 +145,12 @@ impl LogProgress {
         }
     }
 
-    /// Records the free bytes of the disk, beside the bytes of the node's entries.
-    pub fn note_space(&self, free_len: u64, used_len: u64) {
-        let mut progress = self.lock();
-        // The logged entries are about as large as the smaller of the two.
-        progress.lacks_space = free_len < progress.files_len.min(used_len);
+    /// Records whether the disk `has_room` for the bytes of the files once more.
+    pub fn check_space(&self, has_room: impl FnOnce(u64) -> bool) {
+        // A compaction has two files, and ends with one.
+        let LogSummary { files_len, is_compacting: false, .. } = self.summary() else { return };
+        let lacks_space = !has_room(files_len);
+        self.lock().lacks_space = lacks_space;
     }
 
     /// Makes the writer sync all changes so far, and returns the point that follows them.

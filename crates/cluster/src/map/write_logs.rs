@@ -30,7 +30,7 @@ pub enum LogStatus {
     /// Its first base is being written, or it has not reported. A complete file is whole even so.
     #[default]
     Starting,
-    /// It lacks older writes, so only an operator may let it be served.
+    /// It lacks older writes, so only an operator may let it be served in place of a better one.
     Behind,
 }
 encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind, 4 => Starting });
@@ -166,6 +166,24 @@ impl Map {
                 && self.write_log(other).is_some_and(is_later)
                 && !matches!(self.successor_status(other), LogStatus::Stalled | LogStatus::Behind)
         })
+    }
+
+    /// Returns whether every replica of a lost slot has returned with a log that is behind, and
+    /// that of the dead `member` is as late as any.
+    ///
+    /// Members whose disks are slow together each report that they are behind the others. Writes
+    /// wait once no log is current, so the latest one lacks only those of that moment.
+    #[must_use]
+    pub fn is_behind_with_all(&self, config: &SlotConfig, member: Member) -> bool {
+        let own_ms = self.write_log(member).unwrap_or_default().written_ms;
+        let is_no_better = |log: LogRecord| {
+            (log.finding, log.status) == (Finding::OnlyLog, LogStatus::Behind)
+                && log.written_ms <= own_ms.saturating_add(WRITTEN_GAP_MS_MAX)
+        };
+        // A member whose files are missing has left the set.
+        own_ms > 0
+            && config.isr.len() >= usize::from(self.settings.replicas).max(2)
+            && config.isr.iter().all(|other| self.write_log(*other).is_some_and(is_no_better))
     }
 
     /// Returns the status of the log of the node's present process. One that has not reported yet

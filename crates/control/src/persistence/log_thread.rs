@@ -145,7 +145,11 @@ impl Task {
         let now = boot_time();
         if now >= self.measure_at {
             self.measure_at = now.after(SPACE_INTERVAL);
-            node.write_log.note_space(self.dir.space(config).available_len(), node.budget.used());
+            // The backups may be on another disk, which must not hold up the log.
+            node.write_log.check_space(|len| {
+                Space::new(&self.dir.0, []).free_len() >= len
+                    || self.dir.space(config).available_len() >= len
+            });
         }
     }
 

@@ -107,8 +107,11 @@ impl Recovery<'_> {
     ) -> Result<Recovered, Obstacle> {
         let Shared { node, shards, .. } = self.shared;
         let record = self.map.write_log(self.request.saved).unwrap_or_default();
-        if record.status == LogStatus::Behind && on_loss == OnLoss::Fail {
+        if self.request.lacks_better_log(self.map) && on_loss == OnLoss::Fail {
             return Err(Obstacle::Behind);
+        }
+        if record.status == LogStatus::Behind {
+            warn!("the disk of the write log had fallen behind, so over a second may be lost");
         }
         let started_at = boot_time();
         let mut outline = Outline::read(open(paths)?, record.confirmed);

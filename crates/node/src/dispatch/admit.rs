@@ -70,7 +70,7 @@ pub(super) fn admit(
             refresh_user(state, env.node)?;
             state.authorize(id, args, env.node).map_err(Stop::Refuse)?;
         }
-        if env.brake != Brake::Off && !state.is_peer() && is_write(request, state) {
+        if env.brake != Brake::Off && !state.is_peer() && needs_log(request, state, env) {
             return Err(match env.brake {
                 Brake::Refuse => Stop::Fail(Failure::LOG_FAILS),
                 Brake::Off | Brake::OnBacklog | Brake::Wait => Stop::Wait(Wait::WriteLog),
@@ -101,11 +101,7 @@ pub(super) fn admit(
 /// Reserves the copies of a long request on its way to other nodes.
 #[inline]
 fn reserve_copies(request: &Request<'_>, state: &ConnectionState) -> Flow {
-    let len = match (request.command, &state.transaction) {
-        (Some((CommandId::Exec, _)), Some(queue)) => queue.buffered_len(),
-        (_, Some(_)) => 0,
-        (_, None) => request.span().len(),
-    };
+    let len = request.sent_len(state);
     if len <= UNRESERVED_LEN_MAX {
         return Ok(());
     }
@@ -199,6 +195,15 @@ fn is_write(request: &Request<'_>, state: &ConnectionState) -> bool {
             request.http().and_then(HttpRequest::parse).is_some_and(|it| it.method.is_write())
         }
     }
+}
+
+/// Returns whether the request may add to a write log. If this node lacks the key, its primary
+/// checks that again.
+fn needs_log(request: &Request<'_>, state: &ConnectionState, env: &Env<'_>) -> bool {
+    is_write(request, state)
+        && !request.is_unlogged_put(state, |key, lifetime| {
+            env.shards.read(env.shards.shard_of(key.at.slot)).would_log(key, lifetime)
+        })
 }
 
 /// Adopts the changes to the user, and closes the connection if that is gone.

@@ -42,6 +42,14 @@ impl LoadRequest {
         map.has_protected_entries(self.saved)
             && map.write_log(self.saved).is_some_and(|log| log.status == LogStatus::Behind)
     }
+
+    /// Returns whether the member's log lacks writes that a better one may have had. An operator
+    /// must then accept their loss.
+    #[must_use]
+    pub fn lacks_better_log(&self, map: &Map) -> bool {
+        map.write_log(self.saved).is_some_and(|log| log.status == LogStatus::Behind)
+            && !self.slots.iter().all(|slot| map.is_behind_with_all(map.slot(slot), self.saved))
+    }
 }
 
 /// The use of the entries that are loaded.

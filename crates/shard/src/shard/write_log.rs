@@ -33,10 +33,10 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 pub use state::{Brake, LogState};
 
-use super::ShardState;
 use super::content_types::ContentTypes;
 use super::effect::{Base, CollectionEffect, PatchEffect, Writer, encode_spans};
 pub use super::replicated::Replayed;
+use super::{Key, ShardState};
 
 /// A shard adds to the node's backlog in steps of this many bytes.
 const COUNT_STEP_LEN: usize = 16 * 1024;
@@ -391,6 +391,16 @@ impl ShardState {
     /// Takes the sections up to `point`, which must have ended. The backlog still counts them.
     pub fn take_sections(&mut self, point: u64) -> impl Iterator<Item = Section> {
         self.log.write_log.closed.extract_if(.., move |section| section.point <= point)
+    }
+
+    /// Returns whether storing a value with `lifetime` at `key` would make a record.
+    #[must_use]
+    pub fn would_log(&self, key: Key<'_>, lifetime: Lifetime) -> bool {
+        let covers = |lifetime| self.log.write_log.covers(key.namespace, lifetime);
+        match self.store.peek(key.namespace, key.bytes, key.at, UnixTime(0)) {
+            Lookup::Hit(old) => covers(lifetime) || covers(old.deadlines().lifetime()),
+            Lookup::Miss | Lookup::Expired => covers(lifetime),
+        }
     }
 
     /// Returns about the memory that the logged entries take, in bytes. O(slots and large values).

@@ -256,7 +256,14 @@ impl<'a> Executor<'a, '_> {
         if admitted.is_ok() {
             return Ok(admitted);
         }
+        let would_log = |key: Key<'_>, lifetime| {
+            slots != [key.at.slot]
+                || access.read(key.at.slot, |shard| shard.would_log(key, lifetime))
+        };
         match CommitMessage::of(self.request) {
+            None if self.request.is_unlogged_put(self.state, would_log) => {
+                Ok(check_all(ShardState::may_write_unlogged))
+            }
             Some(message) if !message.proposes_writes() => Ok(check_all(ShardState::may_append)),
             Some(message) if self.env.brake == Brake::Refuse && message.is_prepare() => {
                 Err(Stop::Fail(Failure::LOG_FAILS))

@@ -197,6 +197,26 @@ fn writes_wait_before_a_crash_could_undo_more_than_a_second_of_them() {
     }
 }
 
+#[test]
+fn failed_log_refuses_only_the_writes_that_it_would_need() {
+    let mut log = Logged::protecting();
+    log.write("SET kept 1");
+    log.world.node.write_log.state.set_limits(u64::MAX, Brake::Refuse);
+    for (command, is_accepted) in [
+        ("SET page 1 EX 100", true),
+        ("SET page 2 XX PX 100000", true),
+        ("SETEX page 100 3", true),
+        ("SET other 1 CACHE", true),
+        ("SET page 4", false),
+        ("SET page 4 IFEQ ex", false),
+        ("SET kept 2 EX 100", false),
+        ("INCR counter", false),
+    ] {
+        let reply = log.world.replies(command);
+        assert_eq!(!reply.contains("MISCONF"), is_accepted, "{command}: {reply}");
+    }
+}
+
 fn unconfirmed_section(_seed: u64) {
     let log = Logged::protecting();
     let World { node, now, .. } = &log.world;

@@ -70,10 +70,23 @@ impl ShardState {
     /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
+        self.may_write_unlogged(slot, now)?;
+        let is_braked =
+            self.replication().is_some() && self.log.write_log.state.brake() != Brake::Off;
+        if is_braked { Err(Admission::Throttled) } else { Ok(()) }
+    }
+
+    /// Like [`Self::may_write`], for a write that adds nothing to the write log.
+    ///
+    /// # Errors
+    ///
+    /// [`Admission`], which gives the reason and how to proceed.
+    #[inline]
+    pub fn may_write_unlogged(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         let Some(replication) = self.replication() else { return Ok(()) };
         replication.replicas.may_write(slot, now.instant)?;
-        let is_throttled = self.log.write_log.state.brake() != Brake::Off
-            || !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
+        let is_throttled =
+            !replication.home_limits.is_empty() && self.exceeds_home_limit(slot, now.instant);
         if is_throttled { Err(Admission::Throttled) } else { Ok(()) }
     }
 

@@ -3,7 +3,6 @@
 use std::io::Cursor;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::write_logs::LogStatus;
 use ringhold_node::snapshot::load::LoadRequest;
 use ringhold_node::write_log::outline::Outline;
 use ringhold_node::write_log::replay::{Destination, OnLoss, Replay};
@@ -78,7 +77,7 @@ impl Node {
             out.note(|| format!("cannot load its write log: {error}"));
             return None;
         }
-        if record.status == LogStatus::Behind {
+        if request.lacks_better_log(map) {
             out.cover("log.accepted");
             let is_better =
                 |member: &_| map.write_log(*member).is_some_and(|it| it.status < record.status);

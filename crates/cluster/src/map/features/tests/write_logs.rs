@@ -118,6 +118,30 @@ fn log_from_an_older_volume_snapshot_goes_after_that_of_the_backup() {
 }
 
 #[test]
+fn latest_of_logs_that_are_all_behind_needs_no_operator_unless_one_is_missing() {
+    let (mut map, a, b) = logging_pair();
+    [a, b].into_iter().for_each(|member| report(&mut map, member, LogStatus::Behind, 1));
+    let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
+    map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+    let verdicts = |map: &Map| {
+        let config = map.slot(map.slots().next().unwrap());
+        [a, b].map(|member| map.is_behind_with_all(config, member))
+    };
+    let mut successors = Vec::new();
+    for (name, saved, written_ms) in [("a", a, 50_000), ("b", b, 60_000)] {
+        assert_eq!(verdicts(&map), [false, false]);
+        let by = start_with(&mut map, name, |_| {});
+        let change = LogChange::Defer { saved, finding: Finding::OnlyLog, written_ms };
+        apply(&mut map, Command::WriteLog { by, change });
+        successors.push(by);
+    }
+    assert_eq!(verdicts(&map), [false, true]);
+    let change = SnapshotChange::Forfeit { batch: all(&map), saved: a };
+    apply(&mut map, Command::Snapshot { by: successors[0], change });
+    assert_eq!(verdicts(&map), [false, false]);
+}
+
+#[test]
 fn log_of_a_primary_that_failed_first_goes_after_that_of_its_backup() {
     let (mut map, a, b) = logging_pair();
     apply(&mut map, Command::DeclareDead { member: a, term: None });
