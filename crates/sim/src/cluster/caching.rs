@@ -128,7 +128,9 @@ impl Cluster {
         let home = self.conditions.moves.borrow().as_ref().map(|_| Slot::home_of(DATABASE));
         let mut slots = home.into_iter().chain([Slot::of_key(name_of(document).as_bytes())]);
         matches!(self.variant, Variant::Relaxed | Variant::Takeover)
-            || newest_map(world)
+            || self
+                .invariants
+                .newest_map()
                 .is_none_or(|map| slots.any(|it| map.slot(it).generation.resets() > 0))
             || world.history().unchecked_keys.contains(&Key(0))
             || world.history().evictable_from(Key(0)) <= world.now()

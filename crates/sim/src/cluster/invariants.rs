@@ -74,6 +74,11 @@ impl Invariants {
         }
     }
 
+    /// Returns the newest map that any node has held. Those that still run may have missed it.
+    pub(crate) fn newest_map(&self) -> Option<&Map> {
+        self.map.as_deref()
+    }
+
     /// Forgets the commit positions of lost slots, because a restored slot starts a new log.
     pub(crate) fn forget_lost_logs(&mut self, layout: Layout) {
         let Some(map) = &self.map else { return };

@@ -15,7 +15,7 @@ use ringhold_types::time::Duration;
 
 use super::conditions::Conditions;
 use super::node::Node;
-use super::{Cluster, Variant, newest_map};
+use super::{Cluster, Variant};
 use crate::check::Anomaly;
 use crate::history::Key;
 use crate::host::HostKind;
@@ -74,7 +74,7 @@ impl Cluster {
             log.sent_at.insert(client, world.now());
             return Ok(());
         };
-        let Some(map) = newest_map(world) else { return Ok(()) };
+        let Some(map) = self.invariants.newest_map() else { return Ok(()) };
         let config = map.slot(super::moves::current_slot(world, counter * GROUP_LEN));
         // Each of these may undo acknowledged increments.
         if matches!(self.variant, Variant::Relaxed | Variant::Takeover)
