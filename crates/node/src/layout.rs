@@ -252,6 +252,12 @@ impl Layouts {
         self.is_any_throttled.load(Acquire)
     }
 
+    /// Returns whether the home of `namespace` grows faster than its keys leave.
+    pub(crate) fn is_throttled(&self, namespace: NamespaceId) -> bool {
+        self.is_any_throttled()
+            && self.colocations().namespaces.get(&namespace).is_some_and(|it| it.is_throttled)
+    }
+
     /// Returns whether the namespace's batches are atomic, and its pipelines run in order.
     #[inline]
     pub(crate) fn is_isolated(&self, namespace: NamespaceId) -> bool {

@@ -61,7 +61,7 @@ impl Request<'_> {
     pub(crate) fn is_throttled(&self, state: &ConnectionState) -> bool {
         let footprint = self.footprint(state);
         let is_full = |id| {
-            self.node.layouts().colocations().namespaces.get(&id).is_some_and(|it| it.is_throttled)
+            self.node.layouts().is_throttled(id)
                 && (footprint.scope.slots().is_empty()
                     || footprint.scope.slots().contains(&Slot::home_of(id)))
         };

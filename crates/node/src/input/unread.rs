@@ -6,7 +6,9 @@
 
 use ringhold_request::limits::COMMAND_LEN_MAX;
 use ringhold_shard::Key;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
+use ringhold_types::slot::Slot;
 use ringhold_wire::http::decode::{Decoder as HttpDecoder, Method};
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
@@ -18,7 +20,7 @@ use crate::connection::large_value::{
     PLACEHOLDER, STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally,
     value_awaited,
 };
-use crate::state::BatchContext;
+use crate::state::{BatchContext, NodeState};
 
 /// Requests shorter than this many bytes are decoded again after every read, which is cheaper than
 /// computing the missing length.
@@ -209,11 +211,10 @@ fn begin_streaming(
             let is_authorized = http.access.authorize(&request, node).is_ok();
             let namespace = namespace_of(&request, node);
             let at = node.locate(namespace.unwrap_or_default(), &request.key);
-            let is_moving =
-                node.layouts().round_is(|it| it.moves(namespace.unwrap_or_default(), &request.key));
+            let may_wait = awaits_move(node, namespace.unwrap_or_default(), &request.key, at.slot);
             if is_authorized
                 && !(request.method.has_value()
-                    && !is_moving
+                    && !may_wait
                     && is_streamed_locally(shards, at.slot, false))
             {
                 return None;
@@ -261,7 +262,7 @@ fn begin_streaming_arg(
     } else {
         let at = node.locate(state.namespace, bytes);
         if !is_streamed_locally(shards, at.slot, has_many_values(id))
-            || node.layouts().round_is(|it| it.moves(state.namespace, bytes))
+            || awaits_move(node, state.namespace, bytes, at.slot)
         {
             return None;
         }
@@ -279,4 +280,11 @@ fn begin_streaming_arg(
     // The decoder's progress on the earlier arguments stays valid.
     incoming.placeholders.push(line);
     Some((incoming, [&rest[..line], PLACEHOLDER].concat()))
+}
+
+/// Returns whether a write to `key` in `slot` would be held, because the key moves or its home
+/// overflows. Its value must not take that slot's memory meanwhile.
+fn awaits_move(node: &NodeState, namespace: NamespaceId, key: &[u8], slot: Slot) -> bool {
+    node.layouts().round_is(|round| round.moves(namespace, key))
+        || slot == Slot::home_of(namespace) && node.layouts().is_throttled(namespace)
 }
