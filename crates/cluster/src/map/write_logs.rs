@@ -152,8 +152,8 @@ impl Map {
         })
     }
 
-    /// Returns whether the log of the dead `member` ends long before one that is as good, and that
-    /// another node can load. It may then be an older copy, as from a volume snapshot.
+    /// Returns whether the log of the dead `member` ends long before one that is as good, on
+    /// another node that has returned. It may then be an older copy, as from a volume snapshot.
     pub(super) fn has_later_log(&self, config: &SlotConfig, member: Member) -> bool {
         let Some(own) = self.write_log(member) else { return false };
         let is_later = |other: LogRecord| {
@@ -161,11 +161,8 @@ impl Map {
                 && other.status <= own.status
                 && other.written_ms > own.written_ms.saturating_add(WRITTEN_GAP_MS_MAX)
         };
-        config.isr.iter().any(|&other| {
-            self.has_returned(other)
-                && self.write_log(other).is_some_and(is_later)
-                && !matches!(self.successor_status(other), LogStatus::Stalled | LogStatus::Behind)
-        })
+        let mut returned = config.isr.iter().filter(|other| self.has_returned(**other));
+        returned.any(|other| self.write_log(*other).is_some_and(is_later))
     }
 
     /// Returns whether every replica of a lost slot has returned with a log that is behind, and

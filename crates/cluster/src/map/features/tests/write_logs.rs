@@ -113,6 +113,9 @@ fn log_from_an_older_volume_snapshot_goes_after_that_of_the_backup() {
             let change = LogChange::Defer { saved, finding: Finding::OnlyLog, written_ms };
             apply(&mut map, Command::WriteLog { by, change });
         }
+        // A slow disk on the backup's node does not make an old log good.
+        let successor = map.node(b.node).unwrap().member(b.node);
+        report(&mut map, successor, LogStatus::Stalled, 0);
         assert_eq!(next_files(&map), Some(if is_primary_first { a } else { b }));
     }
 }
