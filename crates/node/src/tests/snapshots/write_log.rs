@@ -212,8 +212,10 @@ fn failed_log_refuses_only_the_writes_that_it_would_need() {
         ("SET kept 2 EX 100", false),
         ("INCR counter", false),
     ] {
-        let reply = log.world.replies(command);
-        assert_eq!(!reply.contains("MISCONF"), is_accepted, "{command}: {reply}");
+        log.world.run_batch(format!("{command}\r\n").as_bytes());
+        let reply = String::from_utf8_lossy(&log.world.batch.output().bytes);
+        let expected = if is_accepted { "+OK" } else { "-MISCONF" };
+        assert!(reply.starts_with(expected), "{command}: {reply}");
     }
 }
 
