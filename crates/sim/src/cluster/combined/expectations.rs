@@ -2,8 +2,8 @@
 //!
 //! - **Room.** A node has room while its slots' share of all data, spread evenly over the slots, is
 //!   at most two thirds of its memory and of the quota. While all have, nothing is evicted or
-//!   refused. A home counts in full while it cannot spread: all keys are pinned, or two nodes are
-//!   down, which can leave slots without a replica or the cluster without a quorum.
+//!   refused. A home counts in full while it cannot spread: all keys are pinned, a second failure
+//!   has left a slot without a replica, or two nodes are down, which can end the quorum.
 //! - **Promptness.** [`SETTLE_TIME`] after a fault has ended, or after one node has gone silent,
 //!   the other nodes reply without an error and within the [ledger](super::ledger)'s bound.
 //! - **Durability.** An entry stays unless one of its two slots has lost every replica, or it may
@@ -144,9 +144,7 @@ impl Expectations {
         let has_one_fault = plan.mode == Mode::OneAtATime
             && world.of_kind(HostKind::Node).filter(|id| is_silent(world, *id)).count() == 1;
         // A slot without a running replica waits for one to return.
-        let is_running = |member: &Member| self.situation.1.values().any(|it| it == member);
-        let mut used = map.configs().filter(|it| it.0.generation.0 > 0);
-        let has_all_slots = used.all(|it| it.0.isr.iter().any(is_running));
+        let has_all_slots = has_all_slots(map, &self.situation.1);
         if situation != self.situation || !(is_calm || has_one_fault) || !has_all_slots {
             (self.situation, self.changed_at) = (situation, world.now());
         }
@@ -184,8 +182,18 @@ fn is_home_stuck(world: &World, map: &Map, plan: &Plan) -> bool {
     let Some(record) = map.colocation(DATABASE).filter(|record| record.has_rules()) else {
         return false;
     };
-    let down_count = world.of_kind(HostKind::Node).count() - running_members(world, map).len();
-    !plan.is_learning() && record.slot_count(&Rule::everything()) > 0 || down_count > 1
+    let running = running_members(world, map);
+    let down_count = world.of_kind(HostKind::Node).count() - running.len();
+    !plan.is_learning() && record.slot_count(&Rule::everything()) > 0
+        || down_count > 1
+        || !has_all_slots(map, &running)
+}
+
+/// Returns whether every slot in use has a replica among the `running` members.
+fn has_all_slots(map: &Map, running: &BTreeMap<HostId, Member>) -> bool {
+    let is_running = |member: &Member| running.values().any(|it| it == member);
+    let mut used = map.configs().filter(|it| it.0.generation.0 > 0);
+    used.all(|it| it.0.isr.iter().any(is_running))
 }
 
 fn is_silent(world: &World, id: HostId) -> bool {
