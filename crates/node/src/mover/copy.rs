@@ -94,7 +94,13 @@ impl Copy {
             self.version = self.version.max(*shard.last_version_mut(slot));
             self.pages.add_entries(shard, round, slot, fragment, &ctx.node.content_types)
         })?;
-        self.is_exported = self.walk.is_finished();
+        while self.walk.is_finished()
+            && self.pages.encoded_len() < WINDOW_LEN
+            && let Some(slot) = self.pages.deferred_slot()
+        {
+            self.pages.add_deferred(&ctx.shard_of(slot), round, &ctx.node.content_types);
+        }
+        self.is_exported = self.walk.is_finished() && self.pages.deferred_slot().is_none();
         if self.is_exported && !without(Rule::CopyClientRecords) {
             ctx.shards.read_each().for_each(|shard| self.pages.add_records(&shard, round));
         }

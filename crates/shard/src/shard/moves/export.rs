@@ -1,10 +1,11 @@
 //! Encodes the moving entries of a source slot for their target slots.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringhold_cluster::map::colocation::{Obstacle, Round, Rule};
 use ringhold_store::collection::{Collection, DeltaWriter, Kind};
-use ringhold_store::entry::EntryRef;
+use ringhold_store::entry::{EntryRef, Lookup};
+use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{Slot, hash_tag};
@@ -18,6 +19,8 @@ use crate::shard::watch::MovedWatch;
 
 /// Bytes at which a page is complete, and a collection is split.
 const PAGE_LEN: usize = 32 << 10;
+/// Number of a hash tag's keys that are sent in the order of the scan.
+const IN_ORDER_COUNT_MAX: usize = 256;
 /// Bytes that a watch counts as, with a long key.
 const WATCH_LEN: usize = 512;
 /// The version of an incomplete collection. A resync must not take it for the whole one.
@@ -46,6 +49,9 @@ pub struct Pages {
     open: BTreeMap<Slot, Page>,
     len: usize,
     meter: WorkMeter,
+    /// The further keys of large hash tags, with their source slots. A tag goes to one table, which
+    /// would take quadratic time to insert them in hash order.
+    deferred: BTreeSet<(Slot, Box<[u8]>)>,
 }
 
 impl Pages {
@@ -141,7 +147,6 @@ impl Pages {
             if !round.moves(namespace, entry.key()) {
                 return;
             }
-            let target = target_of(round, slot, entry.key());
             let key = entry.key();
             let found = Found {
                 key,
@@ -149,15 +154,45 @@ impl Pages {
                 element_count: entry.trees().map_or(0, |trees| trees.view(UnixTime(0)).len()),
                 fragment: shard.log.seed.key(key).fragment(),
             };
-            match entry.trees() {
-                _ if !self.meter.admit(found) => {
-                    result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(key)) });
-                }
-                Some(trees) => self.add_collection(target, namespace, &entry, trees),
-                None => self.add(target, |page| page.changes.entry(namespace, &entry, types)),
+            if !self.meter.admit(found) {
+                result = Err(Obstacle::LargeKey { rule: Rule::only(hash_tag(key)) });
+            } else if self.meter.key_count(key) > IN_ORDER_COUNT_MAX {
+                self.deferred.insert((slot, key.into()));
+            } else {
+                self.add_entry(round, slot, &entry, types);
             }
         });
         result.map(|()| next)
+    }
+
+    /// Returns the source slot of the next entry that [`Self::add_entries`] has left for later.
+    #[must_use]
+    pub fn deferred_slot(&self) -> Option<Slot> {
+        self.deferred.first().map(|(slot, _)| *slot)
+    }
+
+    /// Adds that entry from its `shard`. The round holds the key, so it has not changed since.
+    pub fn add_deferred(&mut self, shard: &ShardState, round: &Round, types: &ContentTypes) {
+        let Some((slot, key)) = self.deferred.pop_first() else { return };
+        let at = KeyHash { slot, hash: shard.log.seed.hash(&key) };
+        // It is gone only if the slot has a new primary, which aborts the round.
+        if let Lookup::Hit(entry) = shard.store().peek(round.namespace, &key, at, UnixTime(0)) {
+            self.add_entry(round, slot, &entry, types);
+        }
+    }
+
+    fn add_entry(
+        &mut self,
+        round: &Round,
+        source: Slot,
+        entry: &EntryRef<'_>,
+        types: &ContentTypes,
+    ) {
+        let target = target_of(round, source, entry.key());
+        match entry.trees() {
+            Some(trees) => self.add_collection(target, round.namespace, entry, trees),
+            None => self.add(target, |page| page.changes.entry(round.namespace, entry, types)),
+        }
     }
 
     /// Adds the client records of the moving keys that this member serves in `shard`.

@@ -80,6 +80,11 @@ impl WorkMeter {
         found.work += work;
         found.estimate(fragment) <= self.limits.tag
     }
+
+    /// Returns how many keys with the hash tag of `key` have been counted.
+    pub(super) fn key_count(&self, key: &[u8]) -> usize {
+        self.tags.get(hash_tag(key)).map_or(0, |found| found.key_count)
+    }
 }
 
 impl TagWork {
