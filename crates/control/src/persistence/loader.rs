@@ -16,6 +16,7 @@ use ringhold_node::namespaces::configure;
 use ringhold_node::snapshot::file::ReadError;
 use ringhold_node::snapshot::load::{Load, LoadCounts, LoadError, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart, is_last_snapshot};
+use ringhold_node::write_log::outline::Outline;
 use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
 
@@ -182,7 +183,8 @@ impl Task {
 
     fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
         // The replay reports a file that cannot be opened.
-        if self.restart.defer_log(request, open(&files.for_replay()).unwrap_or_default(), map) {
+        let written_ms = || open(&files.for_replay()).map_or(0, Outline::written_ms);
+        if self.restart.defer_log(request, written_ms, map) {
             return;
         }
         let is_canceled = &|| self.is_canceled();

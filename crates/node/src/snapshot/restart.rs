@@ -11,8 +11,6 @@
 //! The caller polls again after a failed load of the [last snapshot](is_last_snapshot) only once an
 //! operator has removed the file.
 
-use std::io::Read;
-
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::slot_set::SlotSet;
@@ -24,7 +22,6 @@ use ringhold_types::id::Member;
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
-use crate::write_log::outline::Outline;
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -98,17 +95,18 @@ impl WarmRestart {
         true
     }
 
-    /// Like [`Self::defer`], for a predecessor that has left only the write log in `files`.
+    /// Like [`Self::defer`], for a predecessor that has left only a write log. `written_ms` reads
+    /// the Unix time of its last write.
     pub fn defer_log(
         &mut self,
         request: &LoadRequest,
-        files: impl IntoIterator<Item = impl Read>,
+        written_ms: impl FnOnce() -> u64,
         map: &Map,
     ) -> bool {
         let is_deferred = self.defer(request, Finding::OnlyLog, map);
         // A lone node has no other log to compare it with, and saves the time.
         if is_deferred && map.nodes().count() > 1 {
-            self.written_ms = Outline::read(files, u64::MAX).mark.wall_ms;
+            self.written_ms = written_ms();
         }
         is_deferred
     }

@@ -12,6 +12,7 @@ use ringhold_node::snapshot::file::SavedNamespace;
 use ringhold_node::snapshot::load::{Load, LoadRequest, Purpose};
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};
 use ringhold_node::snapshot::save::FinalState;
+use ringhold_node::write_log::outline::Outline;
 use ringhold_node::write_log::replay::Replay;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
@@ -126,7 +127,8 @@ impl Node {
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
         let has_logged = !log.is_empty() || request.has_missed_writes(map);
         if !has_snapshot && has_logged && request.purpose == Purpose::Restore {
-            if !snapshots.restart.defer_log(request, log.iter().map(Vec::as_slice), map) {
+            let written_ms = || Outline::written_ms(log.iter().map(Vec::as_slice));
+            if !snapshots.restart.defer_log(request, written_ms, map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {
