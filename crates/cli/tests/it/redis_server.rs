@@ -436,13 +436,18 @@ fn write_log_is_compacted_before_it_fills_a_small_disk() {
 fn health_warns_while_the_disk_has_no_room_to_load_the_write_log() {
     let folder = Folder::default();
     let http = free_address();
-    let Some((_process, mut client)) = start_on_small_disk(&folder, &["--http", &http]) else {
+    let Some((process, mut client)) = start_on_small_disk(&folder, &["--http", &http]) else {
         return println!("skipped: this user cannot mount a file system");
     };
     let value = "v".repeat(50_000);
-    for idx in 0..150 {
+    // A log below 1 MiB is never compacted.
+    for idx in 0..18 {
         assert_eq!(client.request(&format!("SET k{idx} {value}")), "+OK", "write {idx}");
     }
+    let other = format!("/proc/{}/cwd/other", process.id());
+    assert!(fs::write(&other, vec![0; 16 << 20]).is_err(), "the disk is full");
+    let other = fs::File::options().write(true).open(other).unwrap();
+    other.set_len(other.metadata().unwrap().len() - 400_000).unwrap();
     eventually("a warning", || {
         try_send(&http, "GET /v1/cluster/health", "")
             .is_some_and(|(_, body)| body.contains("write-log-space"))
