@@ -288,7 +288,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node has too little free disk space to load its write log after a crash."
+          summary: "A node has too little disk space to rewrite its write log, as it must after a crash."
           description: "Free as much space in --snapshot-dir on {{ $labels.instance }} as `write_log_bytes` in INFO shows."
       - alert: RingholdNoSnapshots
         expr: ringhold_health_problem{code="no-snapshots"} > 0

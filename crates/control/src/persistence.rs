@@ -26,7 +26,6 @@ pub(crate) use log_files::LogFiles;
 pub use log_thread::LogThread;
 pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
 pub use ringhold_node::snapshot::page::{Page, Part, Parts};
-use ringhold_node::state::NodeState;
 use ringhold_types::time::Instant;
 
 use ringhold_host::clock::boot_time;
@@ -73,14 +72,6 @@ pub(crate) fn skip_command(path: &Path) -> String {
 fn quoted(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
-}
-
-/// Keeps a load from outrunning the write log, through which its entries pass.
-fn await_backlog(node: &NodeState, is_canceled: &dyn Fn() -> bool) {
-    let state = &node.write_log.state;
-    while state.backlog_len() > state.backlog_len_max() && !is_canceled() {
-        std::thread::park_timeout(Duration::from_millis(1));
-    }
 }
 
 /// Logs the progress of a long save or load.

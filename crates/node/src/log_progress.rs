@@ -25,6 +25,10 @@ const UNSAFE_TIME_MAX: Duration = Duration::from_millis(900);
 /// The disk is to blame for that if its write has taken this long. Otherwise the writer has waited
 /// for a shard, as beside a long script.
 const SLOW_WRITE_TIME: Duration = Duration::from_millis(400);
+/// A disk counts as stalled once this many pauses of the clients have followed a write that took
+/// [`SLOW_WRITE_TIME`] / 2, each within [`PAUSE_INTERVAL_MAX`] of the last.
+const SLOW_PAUSE_COUNT: u32 = 3;
+const PAUSE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// A log that has been stalled for this long beside a current one is behind.
 const BEHIND_TIME: Duration = Duration::from_secs(1);
 /// After this long, a disk counts as failed.
@@ -53,18 +57,20 @@ pub(crate) struct Progress {
     pub(crate) is_started: bool,
     /// Whether the files have all logged entries.
     pub(crate) is_whole: bool,
-    /// Whether they lack some because records were dropped.
+    /// Whether they lack some because the disk did not take them.
     pub(crate) has_lost_records: bool,
+    /// Whether they lack slots that have been loaded, until the next base is complete.
+    pub(crate) lacks_loads: bool,
     pub(crate) is_compacting: bool,
     pub(crate) files_len: u64,
-    /// The last sync point that is on the disk, and the last that a replay would reach.
+    /// The last sync point that is on the disk.
     pub(crate) synced: u64,
-    pub(crate) safe: u64,
     /// The point up to which the writer must sync at once.
     pub(crate) requested: u64,
     /// The point that the transactions in this log need to become stable.
     pub(crate) wanted: u64,
     pub(crate) writing_since: Option<Instant>,
+    pub(crate) last_write_time: Duration,
     /// The end of the last sync point that is on the disk.
     pub(crate) unsynced_since: Option<Instant>,
     /// The start of the oldest section that a replay would leave out for its transactions.
@@ -78,6 +84,9 @@ pub(crate) struct Progress {
     is_stall_long: bool,
     is_late: bool,
     is_left_behind: bool,
+    /// When clients last waited for a slow disk, and the length of that series of pauses.
+    paused_at: Instant,
+    pause_count: u32,
     lacks_space: bool,
     sent: Option<(LogChange, Instant)>,
 }
@@ -104,7 +113,7 @@ pub struct LogSummary {
 struct Cover {
     /// Whether one takes writes that this log lacks.
     has_any: bool,
-    /// Whether there is one for each slot that this member serves.
+    /// Whether there is one for each slot that this member serves, or may yet restore.
     has_all: bool,
 }
 
@@ -113,10 +122,14 @@ impl Cover {
         let is_covered = |config: &SlotConfig| map.has_current_log(config, *me);
         let is_own =
             |config: &SlotConfig| config.isr.contains(me) || config.transfer_id_of(*me).is_some();
+        let is_served = |config: &SlotConfig| {
+            config.primary == Some(*me)
+                || map.is_lost(config) && config.isr.iter().any(|saved| saved.node == me.node)
+        };
         let configs = || map.configs().map(|(config, _)| config);
         Self {
             has_any: configs().any(|config| is_own(config) && is_covered(config)),
-            has_all: configs().all(|config| config.primary != Some(*me) || is_covered(config)),
+            has_all: configs().all(|config| !is_served(config) || is_covered(config)),
         }
     }
 }
@@ -139,7 +152,9 @@ impl LogProgress {
             scope: if progress.is_started { progress.scope } else { Scope::Off },
             files_len: progress.files_len,
             is_compacting: progress.is_compacting,
-            is_stalled: progress.is_stall_long || progress.has_lost_records,
+            is_stalled: progress.is_stall_long
+                || progress.has_lost_records
+                || progress.pause_count >= SLOW_PAUSE_COUNT,
             lacks_space: progress.lacks_space,
             error: progress.error.clone(),
         }
@@ -161,15 +176,31 @@ impl LogProgress {
         point
     }
 
-    /// Returns whether a crash would keep the logged changes up to `point`, and needs no operator.
+    /// Makes the writer add the slots that have been loaded to the log.
+    pub(crate) fn request_base(&self) {
+        let progress = &mut *self.lock();
+        progress.lacks_loads = true;
+        self.state.needs_base.store(true, Relaxed);
+        self.state.wake();
+    }
+
+    /// Returns whether a crash would keep the entries that have been loaded, and needs no operator.
     /// That holds too if there is no log.
     #[must_use]
-    pub fn is_safe(&self, point: u64, View { map, me, .. }: &View) -> bool {
+    pub fn is_safe(&self, View { map, me, .. }: &View) -> bool {
         let progress = self.lock();
         let is_current = map.write_log(*me).is_some_and(|it| it.status == LogStatus::Current);
         progress.scope == Scope::Off
             || !map.has_version_6()
-            || is_current && progress.is_whole && progress.safe >= point
+            || is_current && progress.is_whole && !progress.lacks_loads
+    }
+
+    /// Returns whether the loaded slots may be served: this log has them, or the map knows that it
+    /// fails, and so will keep their old files as a reserve.
+    pub(crate) fn may_restore(&self, view: &View) -> bool {
+        let record = view.map.write_log(view.me);
+        let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
+        self.is_safe(view) || is_marked && self.lock().has_lost_records
     }
 
     /// Notes a map before any shard gets it.
@@ -199,23 +230,26 @@ impl LogProgress {
         let is_unconfirmed = is_overdue(progress.unconfirmed_since, now);
         let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
         let has_failed = progress.error.is_some() || write_time >= FAILURE_TIME;
+        if has_failed && progress.lacks_loads {
+            progress.note_loss();
+        }
         let stall_time = progress.note_stall(is_stuck, now);
         progress.is_stall_long = stall_time >= Some(BEHIND_TIME);
         let is_unwell = stall_time.is_some() || !progress.is_whole;
         let cover = if is_unwell { Cover::of(view) } else { Cover::default() };
         let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
-        progress.is_left_behind |= cover.has_any && progress.is_stall_long;
 
         let backlog_len_max = (limit / BACKLOG_DIVISOR).clamp(BACKLOG_LEN_MIN, BACKLOG_LEN_MAX);
         let is_overflowing = self.state.backlog_len() > GAP_FACTOR * backlog_len_max;
-        if cover.has_any && is_marked && is_overflowing {
+        if is_overflowing && is_marked && (cover.has_any || progress.has_lost_records) {
             mark("log.gap");
             self.state.has_gap.store(true, Relaxed);
-            progress.is_whole = false;
-            progress.has_lost_records = true;
+            progress.note_loss();
             // The shards drop their records when a section ends.
             self.state.end_point();
         }
+        progress.is_left_behind |=
+            cover.has_any && (progress.is_stall_long || progress.has_lost_records);
         let brake = if cover.has_all && is_marked {
             Brake::Off
         } else if has_failed && !cover.has_all {
@@ -228,6 +262,7 @@ impl LogProgress {
         } else {
             Brake::OnBacklog
         };
+        progress.count_pauses(self.state.brake(), brake, now);
         self.state.set_limits(backlog_len_max, brake);
 
         progress.is_late = is_late;
@@ -274,12 +309,29 @@ impl Progress {
             return Some(now.since(*self.stalled_since.get_or_insert(now)));
         }
         self.stalled_since = None;
-        self.is_left_behind = false;
+        self.is_left_behind &= self.has_lost_records;
         None
     }
 
+    fn note_loss(&mut self) {
+        self.is_whole = false;
+        self.has_lost_records = true;
+    }
+
+    /// Notices a disk that keeps up with plain writes, but not with the confirmation of
+    /// transactions, which takes several syncs.
+    fn count_pauses(&mut self, before: Brake, brake: Brake, now: Instant) {
+        if now.since(self.paused_at) > PAUSE_INTERVAL_MAX {
+            self.pause_count = 0;
+        }
+        if brake == Brake::Wait && self.last_write_time >= SLOW_WRITE_TIME / 2 {
+            self.pause_count = self.pause_count.saturating_add((before == Brake::Off).into());
+            self.paused_at = now;
+        }
+    }
+
     fn status(&self, view: &View) -> LogStatus {
-        if self.has_lost_records || self.is_left_behind {
+        if self.is_left_behind {
             LogStatus::Behind
         } else if !self.is_whole {
             LogStatus::Starting

@@ -7,6 +7,9 @@
 //!
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
 //! part of it. Its log shows that it has seen that map, in case it crashes before the release.
+//!
+//! A restarted node whose disk takes no new log restores its slots all the same. Its predecessor is
+//! then their reserve, and their *source*: the logs of the in-sync members may lack any part.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +30,10 @@ pub struct Reserve {
     /// The first map in which it is out of sync.
     pub since: MapIdx,
     pub slots: SlotSet,
+    /// Whether they were restored from its files.
+    pub is_source: bool,
 }
-encoded_struct!(Reserve { member, since, slots });
+encoded_struct!(Reserve { member, since, slots, is_source });
 
 impl Map {
     /// Returns the members whose logs stand in for those of the in-sync members.
@@ -58,13 +63,25 @@ impl Map {
         config.isr.iter().all(|member| self.lacks_current_log(*member))
     }
 
+    /// Makes `member` the reserve of the `slots` that have just been restored from its files.
+    pub(super) fn keep_source(&mut self, member: Member, slots: SlotSet) {
+        let since = self.idx;
+        let Some(state) = self.version_6_mut().filter(|_| !slots.is_empty()) else { return };
+        mark("log.source");
+        let reserves = &mut state.write_logs.reserves;
+        for earlier in reserves.iter_mut() {
+            slots.iter().for_each(|slot| earlier.slots.remove(slot));
+        }
+        reserves.push(Reserve { member, since, slots, is_source: true });
+    }
+
     /// Follows the changes of the in-sync sets since the map `before`.
     pub(super) fn settle_reserves(&mut self, before: &Self) {
         let mut reserves = self.reserves().to_vec();
         if !without(Rule::LogReserve) {
             reserves.extend(self.new_reserves(before));
         }
-        for Reserve { member, slots, .. } in &mut reserves {
+        for Reserve { member, since, slots, .. } in &mut reserves {
             let is_needed = |slot: &Slot| {
                 let config = self.slot(*slot);
                 if config.generation != before.slot(*slot).generation {
@@ -73,7 +90,8 @@ impl Map {
                     self.is_lost(config)
                 } else {
                     let old = before.slot(*slot);
-                    let has_forfeited = old.isr.contains(member) && before.is_lost(old);
+                    let has_forfeited =
+                        *since < self.idx && old.isr.contains(member) && before.is_lost(old);
                     self.is_unlogged(config) && !has_forfeited
                 }
             };
@@ -102,11 +120,16 @@ impl Map {
             }
         }
         let since = self.idx;
-        left.into_iter().map(move |(member, slots)| Reserve { member, since, slots })
+        left.into_iter().map(move |(member, slots)| Reserve {
+            member,
+            since,
+            slots,
+            is_source: false,
+        })
     }
 
     /// Returns a dead member to the in-sync sets of its lost slots.
-    fn recall_reserve(&mut self, Reserve { member, slots, .. }: &Reserve) {
+    fn recall_reserve(&mut self, Reserve { member, slots, is_source, .. }: &Reserve) {
         if self.is_alive(*member) {
             return;
         }
@@ -118,6 +141,9 @@ impl Map {
             mark("log.reserve");
             // Its successor may be one of the targets, and could then load nothing.
             config.transfer_targets.clear();
+            if *is_source {
+                config.isr.clear();
+            }
             config.isr.try_push(*member).is_ok()
         });
     }

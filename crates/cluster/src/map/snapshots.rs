@@ -93,7 +93,7 @@ impl Map {
         let order = |member: &Member| {
             let finding = self.finding(*member);
             let is_outdated = finding == Finding::OnlyLog && self.has_later_log(config, *member);
-            // A node cannot restore the slot while its new log takes no writes.
+            // The slot would take no writes on a node whose new log takes none.
             let is_stalled = self.successor_status(*member) != LogStatus::Current;
             (finding, is_outdated, rank_of(member), is_stalled, config.primary != Some(*member))
         };
@@ -128,21 +128,31 @@ impl Map {
                 nodes.extend(is_saving.then_some(by.node));
             }
             SnapshotChange::Restore { ref batch, saved } if saved.node == by.node => {
-                self.claim_lost_slots(batch);
-                if batch.slots.iter().any(|slot| self.is_lost(self.slot(slot))) {
-                    self.note_lost_records();
-                }
-                self.change_lost_slots(batch, saved, |config| {
-                    config.isr = [by].into_iter().collect();
-                    config.transfer_targets.clear();
-                    (config.primary, config.is_clean) = (Some(by), false);
-                    config.epoch = config.epoch.next();
-                });
+                self.restore_slots(by, batch, saved);
             }
             SnapshotChange::Forfeit { ref batch, saved } if saved.node == by.node => {
                 self.change_lost_slots(batch, saved, |config| config.isr.retain(|it| *it != saved));
             }
             SnapshotChange::Restore { .. } | SnapshotChange::Forfeit { .. } => {}
+        }
+    }
+
+    fn restore_slots(&mut self, by: Member, batch: &Batch, saved: Member) {
+        self.claim_lost_slots(batch);
+        let lost: SlotSet =
+            batch.slots.iter().filter(|slot| self.is_lost(self.slot(*slot))).collect();
+        if !lost.is_empty() {
+            self.note_lost_records();
+        }
+        self.change_lost_slots(batch, saved, |config| {
+            config.isr = [by].into_iter().collect();
+            config.transfer_targets.clear();
+            (config.primary, config.is_clean) = (Some(by), false);
+            config.epoch = config.epoch.next();
+        });
+        if self.lacks_current_log(by) {
+            let restored = lost.iter().filter(|slot| self.slot(*slot).primary == Some(by));
+            self.keep_source(saved, restored.collect());
         }
     }
 

@@ -17,7 +17,7 @@ use super::{Map, SlotConfig};
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::mutants::{Rule, without};
 
-/// Logs that were in sync end within a second of each other. The rest is for their clocks.
+/// Logs that have kept up end within a second of each other. The rest is for their clocks.
 const WRITTEN_GAP_MS_MAX: u64 = 3000;
 
 /// How much of a member's replicas its log has, from best to worst.
@@ -57,7 +57,7 @@ pub struct LogRecord {
     /// The last stable point that it has synced.
     pub confirmed: u64,
     pub finding: Finding,
-    /// The Unix time of the last write to the files that its successor has found.
+    /// The Unix time at which a replay of the files that its successor has found would end.
     pub written_ms: u64,
 }
 encoded_struct!(LogRecord { status, synced, confirmed, finding, written_ms });
@@ -152,30 +152,33 @@ impl Map {
         })
     }
 
-    /// Returns whether the log of the dead `member` ends long before one that is as good, on
-    /// another node that has returned. It may then be an older copy, as from a volume snapshot.
+    /// Returns whether another node has returned with a log that is as good as that of the dead
+    /// `member`, and has later writes. One of the two may be an older copy, as from a volume
+    /// snapshot, or both may be behind.
     pub(super) fn has_later_log(&self, config: &SlotConfig, member: Member) -> bool {
         let Some(own) = self.write_log(member) else { return false };
+        let gap_ms = if own.status == LogStatus::Behind { 0 } else { WRITTEN_GAP_MS_MAX };
         let is_later = |other: LogRecord| {
             other.finding == Finding::OnlyLog
                 && other.status <= own.status
-                && other.written_ms > own.written_ms.saturating_add(WRITTEN_GAP_MS_MAX)
+                && other.written_ms > own.written_ms.saturating_add(gap_ms)
         };
         let mut returned = config.isr.iter().filter(|other| self.has_returned(**other));
         returned.any(|other| self.write_log(*other).is_some_and(is_later))
     }
 
-    /// Returns whether every replica of a lost slot has returned with a log that is behind, and
-    /// that of the dead `member` is as late as any.
+    /// Returns whether the log of the dead `member` is the latest that a lost slot has had. That is
+    /// known only once every replica has returned with its log.
     ///
-    /// Members whose disks are slow together each report that they are behind the others. Writes
-    /// wait once no log is current, so the latest one lacks only those of that moment.
+    /// Disks that are slow together overtake each other, so each log can count as behind. But a
+    /// write was accepted only while one of them kept up, and the latest has all that that one had.
     #[must_use]
-    pub fn is_behind_with_all(&self, config: &SlotConfig, member: Member) -> bool {
+    pub fn has_latest_log(&self, config: &SlotConfig, member: Member) -> bool {
         let own_ms = self.write_log(member).unwrap_or_default().written_ms;
         let is_no_better = |log: LogRecord| {
-            (log.finding, log.status) == (Finding::OnlyLog, LogStatus::Behind)
-                && log.written_ms <= own_ms.saturating_add(WRITTEN_GAP_MS_MAX)
+            log.finding == Finding::OnlyLog
+                && log.status == LogStatus::Behind
+                && log.written_ms <= own_ms
         };
         // A member whose files are missing has left the set.
         own_ms > 0

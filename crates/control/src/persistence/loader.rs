@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::Finding;
 use ringhold_node::namespaces::configure;
@@ -21,7 +22,7 @@ use ringhold_types::id::NamespaceId;
 use tracing::{error, info, warn};
 
 use super::recovery::{Recovered, Recovery, open, remove_interrupted};
-use super::{BUFFER_LEN, LogFiles, Progress, SnapshotDir, await_backlog, skip_command};
+use super::{BUFFER_LEN, LogFiles, Progress, SnapshotDir, skip_command};
 use ringhold_host::clock::boot_time;
 use ringhold_server::shared::Shared;
 use ringhold_server::status::MembershipEnd;
@@ -172,7 +173,7 @@ impl Task {
         self.is_canceled.load(Ordering::Relaxed)
     }
 
-    /// Tells the shards which entries may be evicted, which decides those that a load logs.
+    /// Tells the shards which entries may be evicted, which decides those that are logged.
     fn apply_policies(&self) {
         let Shared { node, shards, .. } = &*self.shared;
         for namespace in node.namespaces.all() {
@@ -183,8 +184,8 @@ impl Task {
 
     fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
         // The replay reports a file that cannot be opened.
-        let written_ms = || open(&files.for_replay()).map_or(0, Outline::written_ms);
-        if self.restart.defer_log(request, written_ms, map) {
+        let outline = |point| Outline::read(open(&files.for_replay()).unwrap_or_default(), point);
+        if self.restart.defer_log(request, outline, map) {
             return;
         }
         let is_canceled = &|| self.is_canceled();
@@ -193,11 +194,14 @@ impl Task {
             self.incomplete.extend(files.for_replay());
         }
         match recovered {
-            Recovered::Whole(slots) | Recovered::Part(slots) => {
-                self.restart.loaded(&slots, &self.shared.node);
-            }
+            Recovered::Whole(slots) | Recovered::Part(slots) => self.note_loaded(&slots),
             Recovered::Nothing => _ = self.restart.defer(request, Finding::Damaged, map),
         }
+    }
+
+    fn note_loaded(&mut self, slots: &SlotSet) {
+        let Shared { node, shards, .. } = &*self.shared;
+        self.restart.loaded(slots, shards, node, node.clock.at(boot_time()));
     }
 
     fn load(&mut self, path: &Path, request: &LoadRequest, map: &Map) -> Result<(), LoadError> {
@@ -213,7 +217,10 @@ impl Task {
                 None if self.is_canceled() => return Ok(()),
                 None => progress.report(load.position()),
             }
-            await_backlog(node, &|| self.is_canceled());
+            // Only these entries pass through the write log, and any part of them is of use.
+            if request.purpose == Purpose::Resync && !self.await_backlog() {
+                return Ok(());
+            }
         };
         if request.purpose == Purpose::Resync {
             let (entries, took) = (load.counts.tally.written, progress.elapsed());
@@ -223,7 +230,7 @@ impl Task {
             );
             return Ok(());
         }
-        self.restart.loaded(&slots, node);
+        self.note_loaded(&slots);
         self.spanned.append(&mut load.spanned);
         let LoadCounts { tally, dropped, relocated, .. } = load.counts;
         let (entries, expired, took) = (tally.written, tally.expired, progress.elapsed());
@@ -245,6 +252,18 @@ impl Task {
             );
         }
         Ok(())
+    }
+
+    /// Waits until the write log has caught up with a load. Returns false if its disk has stalled.
+    fn await_backlog(&self) -> bool {
+        let log = &self.shared.node.write_log;
+        while log.state.backlog_len() > log.state.backlog_len_max() && !self.is_canceled() {
+            if log.summary().is_stalled {
+                return false;
+            }
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
+        true
     }
 
     /// Logs why a snapshot is given up. Fails instead if that is for an operator to decide.

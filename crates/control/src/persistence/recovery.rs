@@ -9,7 +9,6 @@ use std::time::Duration;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::map::write_logs::LogStatus;
 use ringhold_host::clock::boot_time;
 use ringhold_node::snapshot::load::LoadRequest;
 use ringhold_node::snapshot::restart::is_last_snapshot;
@@ -22,7 +21,7 @@ use ringhold_types::size::ByteSize;
 use tracing::{error, info, warn};
 
 use super::log_files::LogFiles;
-use super::{BUFFER_LEN, Progress, SnapshotDir, await_backlog, quoted};
+use super::{BUFFER_LEN, Progress, SnapshotDir, quoted};
 
 /// Interval at which the node looks for an operator's decision.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -110,9 +109,6 @@ impl Recovery<'_> {
         if self.request.lacks_better_log(self.map) && on_loss == OnLoss::Fail {
             return Err(Obstacle::Behind);
         }
-        if record.status == LogStatus::Behind {
-            warn!("the disk of the write log had fallen behind, so over a second may be lost");
-        }
         let started_at = boot_time();
         let mut outline = Outline::read(open(paths)?, record.confirmed);
         let is_damaged = outline.damage.is_some();
@@ -131,7 +127,6 @@ impl Recovery<'_> {
                 None if (self.is_canceled)() => return Ok(Recovered::Nothing),
                 None => progress.report(replay.position()),
             }
-            await_backlog(node, self.is_canceled);
         };
         let age_ms = node.clock.wall(now()).unix().0.saturating_sub(outline.mark.wall_ms);
         info!(

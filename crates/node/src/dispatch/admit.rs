@@ -10,6 +10,7 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_script::Script;
+use ringhold_shard::Key;
 use ringhold_shard::client_registry::Pause;
 use ringhold_shard::write_log::Brake;
 use ringhold_types::memory::UNRESERVED_LEN_MAX;
@@ -197,13 +198,14 @@ fn is_write(request: &Request<'_>, state: &ConnectionState) -> bool {
     }
 }
 
-/// Returns whether the request may add to a write log. If this node lacks the key, its primary
-/// checks that again.
+/// Returns whether the request may add to this node's write log. A key's primary checks its own.
 fn needs_log(request: &Request<'_>, state: &ConnectionState, env: &Env<'_>) -> bool {
-    is_write(request, state)
-        && !request.is_unlogged_put(state, |key, lifetime| {
-            env.shards.read(env.shards.shard_of(key.at.slot)).would_log(key, lifetime)
-        })
+    let would_log = |key: Key<'_>, lifetime| {
+        let slot = key.at.slot;
+        env.view.is_none_or(|view| view.map.slot(slot).isr.contains(&view.me))
+            && env.shards.read(env.shards.shard_of(slot)).would_log(key, lifetime, env.now)
+    };
+    is_write(request, state) && request.would_log(state, would_log).unwrap_or(true)
 }
 
 /// Adopts the changes to the user, and closes the connection if that is gone.

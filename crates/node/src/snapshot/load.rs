@@ -48,7 +48,7 @@ impl LoadRequest {
     #[must_use]
     pub fn lacks_better_log(&self, map: &Map) -> bool {
         map.write_log(self.saved).is_some_and(|log| log.status == LogStatus::Behind)
-            && !self.slots.iter().all(|slot| map.is_behind_with_all(map.slot(slot), self.saved))
+            && !self.slots.iter().all(|slot| map.has_latest_log(map.slot(slot), self.saved))
     }
 }
 

@@ -17,11 +17,15 @@ use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::{Finding, LogChange};
+use ringhold_shard::locks::Shards;
+use ringhold_shard::write_log::Scope;
 use ringhold_types::clock::NodeClock;
-use ringhold_types::id::Member;
+use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::time::Now;
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
+use crate::write_log::outline::Outline;
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -53,11 +57,13 @@ pub struct WarmRestart {
     is_saving: bool,
     tried: SlotSet,
     loaded: SlotSet,
-    /// The sync point that follows the last load.
-    loaded_point: u64,
+    /// The slots of the last load that have been served since its files were written.
+    served_since: SlotSet,
+    /// The last map that has been polled.
+    polled_at: MapIdx,
     /// The predecessor whose files must wait for those of other nodes, and why.
     deferred: Option<(Member, Finding)>,
-    /// The Unix time of the last write to its log.
+    /// The Unix time at which a replay of its log would end.
     written_ms: u64,
     has_tried_retained: bool,
 }
@@ -70,7 +76,8 @@ impl WarmRestart {
             is_saving,
             tried: SlotSet::default(),
             loaded: SlotSet::default(),
-            loaded_point: 0,
+            served_since: SlotSet::default(),
+            polled_at: MapIdx::default(),
             deferred: None,
             written_ms: 0,
             has_tried_retained: false,
@@ -78,9 +85,15 @@ impl WarmRestart {
     }
 
     /// Records the result of a load.
-    pub fn loaded(&mut self, slots: &SlotSet, node: &NodeState) {
+    pub fn loaded(&mut self, slots: &SlotSet, shards: &Shards, node: &NodeState, now: Now) {
         self.loaded.extend(slots);
-        self.loaded_point = node.write_log.request_sync();
+        // Writes that no log needs go on while a slot relies on a reserve.
+        if node.write_log.lock().scope != Scope::All {
+            for slot in slots.iter().filter(|slot| self.served_since.contains(*slot)) {
+                shards.write(shards.shard_of(slot)).drop_evictable(slot, now);
+            }
+        }
+        node.write_log.request_base();
     }
 
     /// Lets other nodes go before the files of `request`, of which `finding` is true. The request
@@ -95,18 +108,19 @@ impl WarmRestart {
         true
     }
 
-    /// Like [`Self::defer`], for a predecessor that has left only a write log. `written_ms` reads
-    /// the Unix time of its last write.
+    /// Like [`Self::defer`], for a predecessor that has left only a write log. `outline` reads
+    /// it up to the given confirmed point.
     pub fn defer_log(
         &mut self,
         request: &LoadRequest,
-        written_ms: impl FnOnce() -> u64,
+        outline: impl FnOnce(u64) -> Outline,
         map: &Map,
     ) -> bool {
         let is_deferred = self.defer(request, Finding::OnlyLog, map);
         // A lone node has no other log to compare it with, and saves the time.
         if is_deferred && map.nodes().count() > 1 {
-            self.written_ms = written_ms();
+            let confirmed = map.write_log(request.saved).unwrap_or_default().confirmed;
+            self.written_ms = outline(confirmed).mark.wall_ms;
         }
         is_deferred
     }
@@ -130,6 +144,7 @@ impl WarmRestart {
             let change = LogChange::Defer { saved, finding, written_ms: self.written_ms };
             return RestartStep::Propose(Command::WriteLog { by: *me, change });
         }
+        self.forget_restored(map);
         let is_predecessor = |member: &Member| member.node == me.node && member != me;
         let configs = || map.configs().map(|(config, _)| config);
         let Some(saved) = configs().filter_map(|it| map.next_snapshot_of(it)).find(is_predecessor)
@@ -143,10 +158,8 @@ impl WarmRestart {
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
         let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();
-        // The restore makes the old files obsolete, so this member's own log must have the entries.
-        let is_logged = node.write_log.is_safe(self.loaded_point, view);
         if !loaded.is_empty() {
-            if !is_logged {
+            if !node.write_log.may_restore(view) {
                 return RestartStep::Wait;
             }
             return propose(SnapshotChange::Restore {
@@ -161,11 +174,23 @@ impl WarmRestart {
                 saved,
             });
         }
-        if !clock.is_confirmed() || !is_logged {
+        if !clock.is_confirmed() {
             return RestartStep::Wait;
         }
         self.tried.extend(&slots);
+        let reserves = map.reserves().iter().filter(|reserve| reserve.member == saved);
+        self.served_since = reserves.flat_map(|reserve| reserve.slots.iter()).collect();
         RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Restore }))
+    }
+
+    /// Lets a slot be loaded again if it has been restored with a reserve, and is lost once more.
+    fn forget_restored(&mut self, map: &Map) {
+        let polled_at = std::mem::replace(&mut self.polled_at, map.idx);
+        let new = map.reserves().iter().filter(|it| it.is_source && it.since > polled_at);
+        for slot in new.flat_map(|reserve| reserve.slots.iter()) {
+            self.tried.remove(slot);
+            self.loaded.remove(slot);
+        }
     }
 
     fn poll_retained(&mut self, map: &Map, me: Member, clock: &NodeClock) -> RestartStep {

@@ -92,7 +92,8 @@ impl World {
             match restart.poll(&view_of(map), &self.node) {
                 RestartStep::Propose(command) => commit(map, command),
                 RestartStep::Load(request) => {
-                    restart.loaded(&self.load(file, &request, map).unwrap_or_default(), &self.node);
+                    let slots = self.load(file, &request, map).unwrap_or_default();
+                    restart.loaded(&slots, &self.shards, &self.node, self.now);
                 }
                 RestartStep::Wait => panic!("there is no other node to wait for"),
                 RestartStep::Done => break,

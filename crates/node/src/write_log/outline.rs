@@ -82,11 +82,6 @@ impl Outline {
         Self { origin, generations, namespaces, mark: last.mark, lens, damage }
     }
 
-    /// Returns the Unix time of the last mark in `files`, or 0 if they have none.
-    pub fn written_ms(files: impl IntoIterator<Item = impl Read>) -> u64 {
-        Self::read(files, u64::MAX).mark.wall_ms
-    }
-
     /// Returns whether no slot has been reset since the log was written.
     #[must_use]
     pub fn is_current_in(&self, map: &Map) -> bool {

@@ -1,7 +1,7 @@
 //! Loads lost slots from the write log of a node's earlier process.
 //!
-//! Nothing is served until the map has restored the slot. The loaded entries pass through this
-//! member's own log, so the old files are obsolete afterward.
+//! Nothing is served until the map has restored the slot. The loaded entries enter this member's
+//! own log with its next base, which makes the old files obsolete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Take};

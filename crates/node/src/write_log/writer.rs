@@ -69,6 +69,8 @@ struct File {
     encoder: Encoder,
     previous_len: u64,
     is_complete: bool,
+    /// Whether it is written even without records, because the next file must continue one.
+    is_required: bool,
     /// The shard that is being scanned for its base.
     scanned_idx: usize,
     /// The point that follows the base, once the scan has ended.
@@ -175,7 +177,9 @@ impl LogWriter {
     pub fn finish(&mut self, result: Result<(), String>, node: &NodeState, now: Instant) {
         let progress = &mut *node.write_log.lock();
         let is_slow = progress.is_disk_slow(now);
-        progress.writing_since = None;
+        if let Some(since) = progress.writing_since.take() {
+            progress.last_write_time = now.since(since);
+        }
         let has_failed_before = mem::replace(&mut progress.error, result.err()).is_some();
         if progress.error.is_some() {
             self.retry_at = now.after(RETRY_INTERVAL);
@@ -217,9 +221,8 @@ impl LogWriter {
         // A disk that is always busy must not defer the compaction.
         if self.file.base_point.is_none() && self.scan_share_len > 0 {
             self.scan(ctx);
-        } else if self.needs_next_file(ctx.node) {
-            mark("log.compaction");
-            self.begin_file(self.file.encoder.len, ctx);
+        } else if self.confirm_next_file(ctx) {
+            self.continue_in_next_file(view, confirmed, ctx);
         } else if is_periodic || view.map.wanted_sync_point() > self.synced {
             self.collect(view, confirmed, ctx);
             let interval =
@@ -251,18 +254,19 @@ impl LogWriter {
     fn publish(&self, node: &NodeState) -> bool {
         let progress = &mut *node.write_log.lock();
         let is_unused = self.file.encoder.len == 0 && self.earlier_len == 0;
-        // A gap is announced under the same lock.
+        // A gap and a load are announced under the same lock.
         if (self.file.is_complete || is_unused && self.has_safe_base())
             && !node.write_log.state.has_gap.load(Relaxed)
+            && !node.write_log.state.needs_base.load(Relaxed)
         {
             progress.is_whole = true;
             progress.has_lost_records = false;
+            progress.lacks_loads = false;
         }
         progress.is_started = true;
         progress.is_compacting = self.earlier_len > 0;
         progress.files_len = self.earlier_len + self.file.encoder.len;
         progress.synced = self.synced;
-        progress.safe = self.safe_point();
         progress.unconfirmed_since = self.unconfirmed.front().map(|section| section.began_at);
         progress.is_lagging
             || progress.requested.max(self.file.base_point.unwrap_or(0)) > self.synced
@@ -296,7 +300,8 @@ impl LogWriter {
         }
         let waived = self.waive(confirmed, ctx.now.instant);
         let offset = self.file.encoder.len;
-        let is_used = offset > 0 || self.earlier_len > 0 || !sections.is_empty();
+        let is_used =
+            offset > 0 || self.earlier_len > 0 || self.file.is_required || !sections.is_empty();
         if is_used && offset == 0 {
             self.encode_start(view);
         }
@@ -372,6 +377,16 @@ impl LogWriter {
         encoder.mark(&Mark { has_transactions, ..last });
     }
 
+    /// Returns whether the next file is due by the present size of the entries. They can double
+    /// within a period, and a base that does not fit makes writes fail.
+    fn confirm_next_file(&mut self, BatchContext { shards, node, .. }: BatchContext<'_>) -> bool {
+        if !self.needs_next_file(node) {
+            return false;
+        }
+        self.logged_len = shards.read_each().map(|shard| shard.logged_len()).sum();
+        self.needs_next_file(node)
+    }
+
     fn needs_next_file(&self, node: &NodeState) -> bool {
         let File { ref encoder, is_complete, base_point, base_len, base_memory, .. } = self.file;
         if base_point.is_none_or(|point| point > self.synced) || !is_complete && encoder.len > 0 {
@@ -386,12 +401,21 @@ impl LogWriter {
         let len_max = (needed / 2).saturating_mul(3).max(node.budget.used() / SCAN_DIVISOR);
         // Once a base no longer fits beside the file, the file can only grow.
         let with_margin = (needed / 4).saturating_mul(5);
-        let is_last_chance = self.free_len > needed
-            && self.free_len < with_margin.saturating_add(self.compaction_len_min)
+        let is_last_chance = self.free_len < with_margin.saturating_add(self.compaction_len_min)
             && encoder.len > with_margin.saturating_add(self.compaction_len_min / 64);
-        encoder.len > len_max.max(self.compaction_len_min)
-            || is_last_chance
-            || node.write_log.state.needs_base.load(Relaxed)
+        let is_long = encoder.len > len_max.max(self.compaction_len_min) || is_last_chance;
+        is_long && self.free_len > needed || node.write_log.state.needs_base.load(Relaxed)
+    }
+
+    fn continue_in_next_file(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {
+        let len = self.file.encoder.len;
+        // Without a complete file, a crash during the scan would lose the writes beside it.
+        if len == 0 && self.logged_len > 0 && !view.map.holds_no_slots(view.me) {
+            self.file.is_required = true;
+            return self.collect(view, confirmed, ctx);
+        }
+        mark("log.compaction");
+        self.begin_file(len, ctx);
     }
 
     /// Starts a file that continues one of `previous_len` bytes, and the scan for its base.

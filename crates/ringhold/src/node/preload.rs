@@ -63,7 +63,7 @@ impl Node {
         if config.is_preloading && config.snapshot_dir.is_some() {
             node.write_log.turn_on(config.write_log);
             // While the disk fails, clients may read.
-            while node.latest_view.get().is_some_and(|view| !node.write_log.is_safe(0, &view))
+            while node.latest_view.get().is_some_and(|view| !node.write_log.is_safe(&view))
                 && !node.write_log.summary().is_stalled
             {
                 std::thread::park_timeout(POLL_PERIOD);

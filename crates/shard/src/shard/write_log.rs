@@ -21,6 +21,7 @@ pub use base::SCAN_STEP_LEN;
 pub use record::Record;
 use record::RecordKind;
 use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::collection::Delta;
 use ringhold_store::entry::{Change, Eviction, Lookup, OldEntry};
@@ -30,7 +31,7 @@ use ringhold_store::shard::{Shard, Target};
 use ringhold_types::entry::{Lifetime, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
+use ringhold_types::time::{Now, UnixTime};
 pub use state::{Brake, LogState};
 
 use super::content_types::ContentTypes;
@@ -71,6 +72,15 @@ impl Scope {
     }
 }
 
+/// The least lifetime that a write leaves its key with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewLifetime {
+    /// It may replace the lifetime of an existing entry with this one.
+    Always(Lifetime),
+    /// An existing entry keeps its lifetime, or gets a TTL.
+    IfMissing(Lifetime),
+}
+
 /// The records of one shard between two sync points.
 #[derive(Debug)]
 pub struct Section {
@@ -89,6 +99,8 @@ pub(super) struct LogBuffer {
     content_types: Arc<ContentTypes>,
     /// The policies of the namespaces that have entries which may not be evicted.
     policies: Vec<(NamespaceId, Eviction)>,
+    /// The slots whose load is incomplete. They get no records, because a base follows the load.
+    pub(super) loading: Box<SlotSet>,
     /// The point that will end the open section.
     point: u64,
     open: Writer,
@@ -136,6 +148,7 @@ impl LogBuffer {
             scope: Scope::Off,
             content_types: Arc::default(),
             policies: Vec::new(),
+            loading: Box::default(),
             point: 1,
             open: Writer::without_clock(),
             counted_len: 0,
@@ -341,6 +354,9 @@ impl LogBuffer {
         slot: Slot,
         encode: impl FnOnce(&mut Writer, &ContentTypes),
     ) {
+        if self.loading.contains(slot) {
+            return;
+        }
         self.open.bytes_mut().extend_from_slice(&kind.head(slot));
         encode(&mut self.open, &self.content_types);
         self.last_slot = Some(slot);
@@ -393,13 +409,17 @@ impl ShardState {
         self.log.write_log.closed.extract_if(.., move |section| section.point <= point)
     }
 
-    /// Returns whether storing a value with `lifetime` at `key` would make a record.
+    /// Returns whether a write to `key` could make a record.
     #[must_use]
-    pub fn would_log(&self, key: Key<'_>, lifetime: Lifetime) -> bool {
+    pub fn would_log(&self, key: Key<'_>, new: NewLifetime, now: Now) -> bool {
+        use NewLifetime::{Always, IfMissing};
+
         let covers = |lifetime| self.log.write_log.covers(key.namespace, lifetime);
-        match self.store.peek(key.namespace, key.bytes, key.at, UnixTime(0)) {
-            Lookup::Hit(old) => covers(lifetime) || covers(old.deadlines().lifetime()),
-            Lookup::Miss | Lookup::Expired => covers(lifetime),
+        let clock = self.clock(key.at.slot, now);
+        match (self.store.peek(key.namespace, key.bytes, key.at, clock), new) {
+            (Lookup::Hit(old), Always(new)) => covers(old.deadlines().lifetime()) || covers(new),
+            (Lookup::Hit(old), IfMissing(_)) => covers(old.deadlines().lifetime()),
+            (Lookup::Miss | Lookup::Expired, Always(new) | IfMissing(new)) => covers(new),
         }
     }
 

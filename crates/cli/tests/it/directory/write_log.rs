@@ -18,6 +18,20 @@ impl Host {
     }
 }
 
+/// Puts directories where the next processes after that of `saved` would create their logs.
+fn block_next_logs(saved: &Path) -> Vec<PathBuf> {
+    let stem = saved.file_stem().unwrap().to_str().unwrap();
+    let [cluster, node, incarnation, ..] = Vec::from_iter(stem.split('-'))[..] else { panic!() };
+    let incarnation: u32 = incarnation.parse().unwrap();
+    let mut paths = Vec::new();
+    for (later, number) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let name = format!("{cluster}-{node}-{}-{number}.writes-next", incarnation + later);
+        paths.push(saved.with_file_name(name));
+    }
+    paths.iter().for_each(|path| fs::create_dir(path).unwrap());
+    paths
+}
+
 fn is_synced_in(log: &Path, text: &str) -> bool {
     let bytes = fs::read(log).unwrap_or_default();
     let synced_len = bytes.get(16..24).map(|len| u64::from_le_bytes(len.try_into().unwrap()));
@@ -52,6 +66,43 @@ fn kill_after_a_warm_restart_keeps_the_entries_of_the_snapshot() {
     assert!(host.files("writes").is_empty());
     for data in ["and a snapshot", ""] {
         let _node = host.start(&[], data);
+        assert_eq!(host.request("LLEN jobs"), 2);
+    }
+}
+
+#[test]
+fn node_whose_disk_takes_no_new_log_serves_from_the_old_files() {
+    for extension in ["writes", "snapshot"] {
+        let host = Host::new();
+        let node = host.start(&[], "(new)");
+        assert_eq!(host.request("SET page old EX 1000"), "+OK");
+        assert_eq!(host.request("RPUSH jobs first-job"), 1);
+        host.await_logged("first-job");
+        if extension == "snapshot" {
+            stop(node)
+        } else {
+            drop(node)
+        }
+        let blocked = block_next_logs(&host.files(extension)[0]);
+
+        let node = host.start(&[], "");
+        assert_eq!(host.request("LLEN jobs"), 1);
+        assert!(is_error(&host.request("RPUSH jobs refused"), "MISCONF"));
+        assert_eq!(host.request("SET page new EX 1000"), "+OK");
+        drop(node);
+
+        let node = host.start(&[], "");
+        assert_eq!(host.request("LLEN jobs"), 1);
+        assert_eq!(host.request("EXISTS page"), 0, "the old value must not return");
+        blocked.iter().for_each(|path| fs::remove_dir(path).unwrap());
+        eventually("writes go on", || host.request("RPUSH jobs second-job") == 2);
+        host.await_logged("second-job");
+        eventually("the old files are deleted", || {
+            host.files("writes").len() == 1 && host.files("snapshot").is_empty()
+        });
+        drop(node);
+
+        let _node = host.start(&[], "");
         assert_eq!(host.request("LLEN jobs"), 2);
     }
 }

@@ -445,7 +445,7 @@ pub(super) const RULES: &[Rule] = &[
         code: "write-log-space",
         status: Status::Warning,
         alert: Some(("WriteLogSpace", 5)),
-        meaning: "A node has too little free disk space to load its write log after a crash.",
+        meaning: "A node has too little disk space to rewrite its write log, as it must after a crash.",
         detect: |it| {
             nodes_are(&it.nodes_with(|it| it.storage.lacks_log_space), "short of disk space")
         },

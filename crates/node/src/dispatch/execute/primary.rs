@@ -257,18 +257,21 @@ impl<'a> Executor<'a, '_> {
             return Ok(admitted);
         }
         let would_log = |key: Key<'_>, lifetime| {
-            slots != [key.at.slot]
-                || access.read(key.at.slot, |shard| shard.would_log(key, lifetime))
+            !slots.contains(&key.at.slot)
+                || access.read(key.at.slot, |shard| shard.would_log(key, lifetime, now))
         };
+        let is_refused = self.env.brake == Brake::Refuse;
         match CommitMessage::of(self.request) {
-            None if self.request.is_unlogged_put(self.state, would_log) => {
-                Ok(check_all(ShardState::may_write_unlogged))
-            }
+            None => match self.request.would_log(self.state, would_log) {
+                Some(false) => Ok(check_all(ShardState::may_write_unlogged)),
+                Some(true) if is_refused => Err(Stop::Fail(Failure::LOG_FAILS)),
+                Some(true) | None => Ok(admitted),
+            },
             Some(message) if !message.proposes_writes() => Ok(check_all(ShardState::may_append)),
-            Some(message) if self.env.brake == Brake::Refuse && message.is_prepare() => {
+            Some(message) if is_refused && message.is_prepare() => {
                 Err(Stop::Fail(Failure::LOG_FAILS))
             }
-            Some(_) | None => Ok(admitted),
+            Some(_) => Ok(admitted),
         }
     }
 

@@ -200,7 +200,7 @@ fn writes_wait_before_a_crash_could_undo_more_than_a_second_of_them() {
 #[test]
 fn failed_log_refuses_only_the_writes_that_it_would_need() {
     let mut log = Logged::protecting();
-    log.write("SET kept 1");
+    log.write("SET kept 1; SET rate 1 EX 100; HSET session a 1; EXPIRE session 100");
     log.world.node.write_log.state.set_limits(u64::MAX, Brake::Refuse);
     for (command, is_accepted) in [
         ("SET page 1 EX 100", true),
@@ -211,11 +211,66 @@ fn failed_log_refuses_only_the_writes_that_it_would_need() {
         ("SET page 4 IFEQ ex", false),
         ("SET kept 2 EX 100", false),
         ("INCR counter", false),
+        ("INCR rate", true),
+        ("EXPIRE rate 200", true),
+        ("SET rate 7 KEEPTTL", true),
+        ("PERSIST rate", false),
+        ("GETEX rate PERSIST", false),
+        ("GETSET rate 1", false),
+        ("HSET session b 2", true),
+        ("HSET missing b 2", false),
+        ("HDEL missing b", true),
+        ("RENAME session kept", false),
+        ("EXPIRE kept 100", false),
+        ("DEL page kept", false),
+        ("DEL page rate missing", true),
     ] {
         log.world.run_batch(format!("{command}\r\n").as_bytes());
         let reply = String::from_utf8_lossy(&log.world.batch.output().bytes);
-        let expected = if is_accepted { "+OK" } else { "-MISCONF" };
-        assert!(reply.starts_with(expected), "{command}: {reply}");
+        let is_expected =
+            if is_accepted { !reply.starts_with('-') } else { reply.starts_with("-MISCONF") };
+        assert!(is_expected, "{command}: {reply}");
+    }
+    let len = log.files[&1].len();
+    log.sync();
+    assert_eq!(log.files[&1].len(), len);
+}
+
+#[test]
+fn compaction_does_not_begin_if_the_entries_have_outgrown_the_free_space() {
+    let mut log = Logged::new(World::resp(), Scope::Protected, 1 << 20);
+    let value = "v".repeat(20_000);
+    log.writer.free_len = 500_000;
+    log.write("SET a 1");
+    for idx in 0..50 {
+        log.world.replies(&format!("SET k{idx} {value}"));
+    }
+    // These are flushed before the period ends.
+    log.world.node.write_log.state.set_limits(1000, Brake::Off);
+    while log.step() {}
+    assert!(log.files[&1].len() > 1_000_000);
+    assert_eq!(log.compactions, 0);
+}
+
+#[test]
+fn repeated_pauses_for_a_slow_disk_count_as_a_stall() {
+    for (write_ms, is_stalled) in [(10, false), (300, true)] {
+        let log = Logged::protecting();
+        let World { node, now, .. } = &log.world;
+        let review = |ms| {
+            let at = now.instant.after(Duration::from_millis(ms));
+            node.write_log.review(&view_of(&map()), node.budget.limit(), at);
+        };
+        node.write_log.lock().last_write_time = Duration::from_millis(write_ms);
+        for ms in [1000, 2000, 3000] {
+            node.write_log.lock().unconfirmed_since = Some(now.instant);
+            review(ms);
+            node.write_log.lock().unconfirmed_since = None;
+            review(ms + 500);
+        }
+        assert_eq!(node.write_log.summary().is_stalled, is_stalled);
+        review(20_000);
+        assert!(!node.write_log.summary().is_stalled);
     }
 }
 

@@ -419,6 +419,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
 
     fn clear_records(&mut self, slot: Slot) {
         self.log.loading.remove(&slot);
+        self.log.write_log.loading.remove(slot);
         // Watches must end, because this member will not see the next changes.
         for namespace in self.shard.namespaces() {
             self.log.notify_watches(namespace, slot, &Change::Clear);

@@ -51,6 +51,7 @@ const MINIMUMS: &[Minimum] = &[
     minimum("log.replayed", 80),
     minimum("log.rewritten", 80),
     minimum("log.several-files", 5),
+    minimum("log.source", 10),
     minimum("power.bad-disk", 20),
 ];
 
@@ -120,7 +121,7 @@ impl Power {
         let promises = &mut *self.promises.borrow_mut();
         let mut script = Script::new();
         promises.second_disk_fault_at = None;
-        let (event, is_clean) = match prng.below(8) {
+        let (event, is_clean) = match prng.below(9) {
             0..=2 => {
                 crash(&hosts, 0, 0, prng, &mut script);
                 ("power.all", true)
@@ -141,6 +142,17 @@ impl Power {
                 // The other nodes keep their share of the transactions in the last second.
                 promises.may_split_transactions |= some.len() > 1;
                 ("power.some", false)
+            }
+            8 => {
+                let mut end_ms = crash(&hosts, 0, 0, prng, &mut script) + prng.below(5000);
+                if prng.chance(2, 3) {
+                    end_ms = crash(&hosts, end_ms, 0, prng, &mut script) + prng.below(3000);
+                }
+                for &host in &hosts {
+                    script.push((0, Action::FillDisk(host)));
+                    script.push((end_ms + prng.below(1000), Action::RepairDisk(host)));
+                }
+                ("power.no-space", false)
             }
             _ => {
                 let fault = one_of(prng, &[Action::FillDisk(victim), Action::SlowDisk(victim)]);

@@ -80,7 +80,7 @@ impl Node {
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
                     snapshots.spanned.append(&mut load.spanned);
-                    snapshots.restart.loaded(&slots, self.worker.node());
+                    snapshots.restart.loaded(&slots, &self.shards, self.worker.node(), now);
                 }
                 Err(_) => {
                     out.cover("snapshot.damaged");
@@ -96,7 +96,7 @@ impl Node {
             let mut step = || replay.step(&self.shards, self.worker.node(), now).expect("it fits");
             if let Some(slots) = (0..LOG_BLOCKS_PER_TICK).find_map(|_| step()) {
                 out.cover("log.replayed");
-                snapshots.restart.loaded(&slots, self.worker.node());
+                snapshots.restart.loaded(&slots, &self.shards, self.worker.node(), now);
                 snapshots.replay = None;
             }
             return;
@@ -127,8 +127,8 @@ impl Node {
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
         let has_logged = !log.is_empty() || request.has_missed_writes(map);
         if !has_snapshot && has_logged && request.purpose == Purpose::Restore {
-            let written_ms = || Outline::written_ms(log.iter().map(Vec::as_slice));
-            if !snapshots.restart.defer_log(request, written_ms, map) {
+            let outline = |point| Outline::read(log.iter().map(Vec::as_slice), point);
+            if !snapshots.restart.defer_log(request, outline, map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {

@@ -128,10 +128,10 @@ fn latest_of_logs_that_are_all_behind_needs_no_operator_unless_one_is_missing() 
     map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
     let verdicts = |map: &Map| {
         let config = map.slot(map.slots().next().unwrap());
-        [a, b].map(|member| map.is_behind_with_all(config, member))
+        [a, b].map(|member| map.has_latest_log(config, member))
     };
     let mut successors = Vec::new();
-    for (name, saved, written_ms) in [("a", a, 50_000), ("b", b, 60_000)] {
+    for (name, saved, written_ms) in [("a", a, 59_000), ("b", b, 60_000)] {
         assert_eq!(verdicts(&map), [false, false]);
         let by = start_with(&mut map, name, |_| {});
         let change = LogChange::Defer { saved, finding: Finding::OnlyLog, written_ms };
@@ -139,6 +139,7 @@ fn latest_of_logs_that_are_all_behind_needs_no_operator_unless_one_is_missing() 
         successors.push(by);
     }
     assert_eq!(verdicts(&map), [false, true]);
+    assert_eq!(next_files(&map), Some(b));
     let change = SnapshotChange::Forfeit { batch: all(&map), saved: a };
     apply(&mut map, Command::Snapshot { by: successors[0], change });
     assert_eq!(verdicts(&map), [false, false]);
@@ -211,6 +212,45 @@ fn stalled_log_keeps_the_current_one_in_reserve() {
     let batch = all(&map);
     apply(&mut map, Command::RemoveReplica { batch, by: a, victim: b, is_planned: false });
     assert!(map.holds_no_slots(b) && map.needs_files_of(b));
+}
+
+/// Returns the first process of a node, and its successor, which has restored the slots without a
+/// log of its own.
+fn with_source() -> (Map, Member, Member) {
+    let (mut map, saved, b) = logging_pair();
+    report(&mut map, saved, LogStatus::Stalled, 1);
+    let deaths = [saved, b].map(|member| Command::DeclareDead { member, term: None });
+    map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
+    let by = return_with_log(&mut map, "a", saved);
+    report(&mut map, by, LogStatus::Stalled, 9);
+    let change = SnapshotChange::Restore { batch: all(&map), saved };
+    apply(&mut map, Command::Snapshot { by, change });
+    assert!(!map.holds_no_slots(by) && map.needs_files_of(saved));
+    (map, saved, by)
+}
+
+#[test]
+fn slots_that_were_restored_without_a_log_return_from_the_same_files() {
+    let (mut map, saved, mut last) = with_source();
+    for _ in 0..2 {
+        let by = start_with(&mut map, "a", |_| {});
+        assert_eq!(next_files(&map), Some(saved));
+        assert!(!map.needs_files_of(last), "its log lacks the slots");
+        report(&mut map, by, LogStatus::Starting, 0);
+        let change = SnapshotChange::Restore { batch: all(&map), saved };
+        apply(&mut map, Command::Snapshot { by, change });
+        assert_eq!(map.reserves().len(), 1);
+        last = by;
+    }
+}
+
+#[test]
+fn source_is_needed_only_until_the_slots_have_a_current_log() {
+    let (mut map, saved, by) = with_source();
+    report(&mut map, by, LogStatus::Current, 10);
+    assert!(!map.needs_files_of(saved));
+    start_with(&mut map, "a", |_| {});
+    assert_eq!(next_files(&map), Some(by));
 }
 
 #[cfg(ringhold_mutants)]
