@@ -128,6 +128,8 @@ pub struct LogWriter {
     logged_len: u64,
     /// The free bytes of the disk after the last job.
     pub free_len: u64,
+    /// The bytes of older backups that a full disk would make the caller delete.
+    pub spare_len: u64,
 }
 
 impl LogWriter {
@@ -404,7 +406,8 @@ impl LogWriter {
         let is_last_chance = self.free_len < with_margin.saturating_add(self.compaction_len_min)
             && encoder.len > with_margin.saturating_add(self.compaction_len_min / 64);
         let is_long = encoder.len > len_max.max(self.compaction_len_min) || is_last_chance;
-        is_long && self.free_len > needed || node.write_log.state.needs_base.load(Relaxed)
+        let fits = self.free_len.saturating_add(self.spare_len) > needed;
+        is_long && fits || node.write_log.state.needs_base.load(Relaxed)
     }
 
     fn continue_in_next_file(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {

@@ -250,6 +250,11 @@ fn compaction_does_not_begin_if_the_entries_have_outgrown_the_free_space() {
     while log.step() {}
     assert!(log.files[&1].len() > 1_000_000);
     assert_eq!(log.compactions, 0);
+
+    log.writer.spare_len = 2_000_000;
+    log.sync();
+    log.write("DEL k0 k1 k2 k3 k4 k5 k6 k7 k8 k9 k10 k11 k12 k13 k14 k15 k16 k17 k18 k19");
+    assert_eq!(log.compactions, 1);
 }
 
 #[test]

@@ -203,7 +203,9 @@ fn classify_error(text: &str) -> ParsedReply {
             ParsedReply::NotServed
         }
         // The transaction was rolled back, so the checker must find none of its writes.
-        Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
+        Some("EXECABORT") if text.contains("memory") || text.contains("MISCONF") => {
+            ParsedReply::NotServed
+        }
         Some("INDOUBT") => ParsedReply::InDoubt,
         Some("OOM") => ParsedReply::OutOfMemory,
         Some("CROSSSLOT") => ParsedReply::CrossSlot,
