@@ -262,6 +262,8 @@ impl LogProgress {
         } else {
             Brake::OnBacklog
         };
+        let is_unfit = progress.lacks_loads && progress.has_lost_records;
+        self.state.holds_every_write.store(is_unfit || has_source(view), Relaxed);
         progress.count_pauses(self.state.brake(), brake, now);
         self.state.set_limits(backlog_len_max, brake);
 
@@ -294,6 +296,13 @@ fn is_overdue(since: Option<Instant>, now: Instant) -> bool {
 fn relies_on_reserve(View { map, me, .. }: &View) -> bool {
     let mut slots = map.reserves().iter().flat_map(|reserve| reserve.slots.iter());
     slots.any(|slot| map.slot(slot).primary == Some(*me))
+}
+
+/// Returns whether a crash would return one of this member's slots to the files that it was restored
+/// from. Those may have entries that are not logged, so the old value of any key could return.
+fn has_source(View { map, me, .. }: &View) -> bool {
+    let sources = map.reserves().iter().filter(|reserve| reserve.is_source);
+    sources.flat_map(|source| source.slots.iter()).any(|slot| map.slot(slot).isr.contains(me))
 }
 
 impl Progress {

@@ -8,8 +8,8 @@
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
 //! part of it. Its log shows that it has seen that map, in case it crashes before the release.
 //!
-//! A restarted node whose disk takes no new log restores its slots all the same. Its predecessor is
-//! then their reserve, and their *source*: the logs of the in-sync members may lack any part.
+//! A restarted node whose disk takes no new log restores its slots all the same. Their former
+//! replicas are then their reserves, and their *sources*: no later log need have any part of them.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub struct Reserve {
     /// The first map in which it is out of sync.
     pub since: MapIdx,
     pub slots: SlotSet,
-    /// Whether they were restored from its files.
+    /// Whether it left them at a restore. They then take no write at all.
     pub is_source: bool,
 }
 encoded_struct!(Reserve { member, since, slots, is_source });
@@ -63,16 +63,29 @@ impl Map {
         config.isr.iter().all(|member| self.lacks_current_log(*member))
     }
 
-    /// Makes `member` the reserve of the `slots` that have just been restored from its files.
-    pub(super) fn keep_source(&mut self, member: Member, slots: SlotSet) {
+    /// Makes their former replicas the sources of the slots that have just been restored from the
+    /// files of `saved`.
+    pub(super) fn keep_sources(&mut self, before: &Self, restored: &SlotSet, saved: Member) {
+        let mut sources = BTreeMap::<Member, SlotSet>::new();
+        for slot in restored.iter() {
+            for &member in &before.slot(slot).isr {
+                let may_have_dropped =
+                    |it: &Reserve| it.member == member && !it.is_source && it.slots.contains(slot);
+                if member == saved || !before.reserves().iter().any(may_have_dropped) {
+                    sources.entry(member).or_default().insert(slot);
+                }
+            }
+        }
         let since = self.idx;
-        let Some(state) = self.version_6_mut().filter(|_| !slots.is_empty()) else { return };
-        mark("log.source");
+        let Some(state) = self.version_6_mut() else { return };
         let reserves = &mut state.write_logs.reserves;
         for earlier in reserves.iter_mut() {
-            slots.iter().for_each(|slot| earlier.slots.remove(slot));
+            restored.iter().for_each(|slot| earlier.slots.remove(slot));
         }
-        reserves.push(Reserve { member, since, slots, is_source: true });
+        for (member, slots) in sources {
+            mark("log.source");
+            reserves.push(Reserve { member, since, slots, is_source: true });
+        }
     }
 
     /// Follows the changes of the in-sync sets since the map `before`.
@@ -98,6 +111,7 @@ impl Map {
             *slots = slots.iter().filter(is_needed).collect();
         }
         reserves.retain(|it| !it.slots.is_empty() && self.node(it.member.node).is_some());
+        self.make_way_for_sources(&reserves);
         reserves.iter().for_each(|reserve| self.recall_reserve(reserve));
         if reserves != self.reserves()
             && let Some(state) = self.version_6_mut()
@@ -128,22 +142,34 @@ impl Map {
         })
     }
 
+    /// Empties the in-sync sets of the lost slots whose sources are about to be recalled.
+    fn make_way_for_sources(&mut self, reserves: &[Reserve]) {
+        for Reserve { member, slots, .. } in reserves.iter().filter(|it| it.is_source) {
+            self.change_slots(&self.awaiting(*member, slots), self.idx, |config, _| {
+                config.isr.clear();
+                true
+            });
+        }
+    }
+
+    /// Returns those of `slots` that are lost, and do not list `member` yet.
+    fn awaiting(&self, member: Member, slots: &SlotSet) -> SlotSet {
+        let is_awaiting = |slot: &Slot| {
+            let config = self.slot(*slot);
+            self.is_lost(config) && !config.isr.contains(&member)
+        };
+        slots.iter().filter(is_awaiting).collect()
+    }
+
     /// Returns a dead member to the in-sync sets of its lost slots.
-    fn recall_reserve(&mut self, Reserve { member, slots, is_source, .. }: &Reserve) {
+    fn recall_reserve(&mut self, Reserve { member, slots, .. }: &Reserve) {
         if self.is_alive(*member) {
             return;
         }
-        let is_due = |slot: &Slot| {
-            let config = self.slot(*slot);
-            self.is_lost(config) && !config.isr.contains(member)
-        };
-        self.change_slots(&slots.iter().filter(is_due).collect(), self.idx, |config, _| {
+        self.change_slots(&self.awaiting(*member, slots), self.idx, |config, _| {
             mark("log.reserve");
             // Its successor may be one of the targets, and could then load nothing.
             config.transfer_targets.clear();
-            if *is_source {
-                config.isr.clear();
-            }
             config.isr.try_push(*member).is_ok()
         });
     }

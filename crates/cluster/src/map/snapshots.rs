@@ -144,6 +144,7 @@ impl Map {
         if !lost.is_empty() {
             self.note_lost_records();
         }
+        let before = self.clone();
         self.change_lost_slots(batch, saved, |config| {
             config.isr = [by].into_iter().collect();
             config.transfer_targets.clear();
@@ -152,7 +153,7 @@ impl Map {
         });
         if self.lacks_current_log(by) {
             let restored = lost.iter().filter(|slot| self.slot(*slot).primary == Some(by));
-            self.keep_source(saved, restored.collect());
+            self.keep_sources(&before, &restored.collect(), saved);
         }
     }
 

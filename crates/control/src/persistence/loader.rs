@@ -10,7 +10,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::Finding;
 use ringhold_node::namespaces::configure;
@@ -194,14 +193,11 @@ impl Task {
             self.incomplete.extend(files.for_replay());
         }
         match recovered {
-            Recovered::Whole(slots) | Recovered::Part(slots) => self.note_loaded(&slots),
+            Recovered::Whole(slots) | Recovered::Part(slots) => {
+                self.restart.loaded(&slots, &self.shared.node);
+            }
             Recovered::Nothing => _ = self.restart.defer(request, Finding::Damaged, map),
         }
-    }
-
-    fn note_loaded(&mut self, slots: &SlotSet) {
-        let Shared { node, shards, .. } = &*self.shared;
-        self.restart.loaded(slots, shards, node, node.clock.at(boot_time()));
     }
 
     fn load(&mut self, path: &Path, request: &LoadRequest, map: &Map) -> Result<(), LoadError> {
@@ -230,7 +226,7 @@ impl Task {
             );
             return Ok(());
         }
-        self.note_loaded(&slots);
+        self.restart.loaded(&slots, node);
         self.spanned.append(&mut load.spanned);
         let LoadCounts { tally, dropped, relocated, .. } = load.counts;
         let (entries, expired, took) = (tally.written, tally.expired, progress.elapsed());

@@ -147,11 +147,8 @@ impl Task {
             self.measure_at = now.after(SPACE_INTERVAL);
             // The backups may be on another disk, which must not hold up the log.
             node.write_log.check_space(|len| {
-                let free_len = Space::new(&self.dir.0, []).free_len();
-                let available_len =
-                    if free_len >= len { free_len } else { self.dir.space(config).available_len() };
-                self.writer.spare_len = available_len.saturating_sub(free_len);
-                available_len >= len
+                Space::new(&self.dir.0, []).free_len() >= len
+                    || self.dir.space(config).available_len() >= len
             });
         }
     }

@@ -205,7 +205,10 @@ fn needs_log(request: &Request<'_>, state: &ConnectionState, env: &Env<'_>) -> b
         env.view.is_none_or(|view| view.map.slot(slot).isr.contains(&view.me))
             && env.shards.read(env.shards.shard_of(slot)).would_log(key, lifetime, env.now)
     };
-    is_write(request, state) && request.would_log(state, would_log).unwrap_or(true)
+    // The intents of a transaction are logged, whatever its keys are.
+    let is_transaction = || env.view.is_some() && request.footprint(state).scope.spans_slots();
+    is_write(request, state)
+        && (request.would_log(state, would_log).unwrap_or(true) || is_transaction())
 }
 
 /// Adopts the changes to the user, and closes the connection if that is gone.

@@ -17,11 +17,8 @@ use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::{Finding, LogChange};
-use ringhold_shard::locks::Shards;
-use ringhold_shard::write_log::Scope;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::Now;
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
@@ -57,8 +54,6 @@ pub struct WarmRestart {
     is_saving: bool,
     tried: SlotSet,
     loaded: SlotSet,
-    /// The slots of the last load that have been served since its files were written.
-    served_since: SlotSet,
     /// The last map that has been polled.
     polled_at: MapIdx,
     /// The predecessor whose files must wait for those of other nodes, and why.
@@ -76,7 +71,6 @@ impl WarmRestart {
             is_saving,
             tried: SlotSet::default(),
             loaded: SlotSet::default(),
-            served_since: SlotSet::default(),
             polled_at: MapIdx::default(),
             deferred: None,
             written_ms: 0,
@@ -85,14 +79,8 @@ impl WarmRestart {
     }
 
     /// Records the result of a load.
-    pub fn loaded(&mut self, slots: &SlotSet, shards: &Shards, node: &NodeState, now: Now) {
+    pub fn loaded(&mut self, slots: &SlotSet, node: &NodeState) {
         self.loaded.extend(slots);
-        // Writes that no log needs go on while a slot relies on a reserve.
-        if node.write_log.lock().scope != Scope::All {
-            for slot in slots.iter().filter(|slot| self.served_since.contains(*slot)) {
-                shards.write(shards.shard_of(slot)).drop_evictable(slot, now);
-            }
-        }
         node.write_log.request_base();
     }
 
@@ -178,8 +166,6 @@ impl WarmRestart {
             return RestartStep::Wait;
         }
         self.tried.extend(&slots);
-        let reserves = map.reserves().iter().filter(|reserve| reserve.member == saved);
-        self.served_since = reserves.flat_map(|reserve| reserve.slots.iter()).collect();
         RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Restore }))
     }
 

@@ -93,7 +93,7 @@ impl World {
                 RestartStep::Propose(command) => commit(map, command),
                 RestartStep::Load(request) => {
                     let slots = self.load(file, &request, map).unwrap_or_default();
-                    restart.loaded(&slots, &self.shards, &self.node, self.now);
+                    restart.loaded(&slots, &self.node);
                 }
                 RestartStep::Wait => panic!("there is no other node to wait for"),
                 RestartStep::Done => break,

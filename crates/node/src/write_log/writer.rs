@@ -128,8 +128,6 @@ pub struct LogWriter {
     logged_len: u64,
     /// The free bytes of the disk after the last job.
     pub free_len: u64,
-    /// The bytes of older backups that a full disk would make the caller delete.
-    pub spare_len: u64,
 }
 
 impl LogWriter {
@@ -403,11 +401,12 @@ impl LogWriter {
         let len_max = (needed / 2).saturating_mul(3).max(node.budget.used() / SCAN_DIVISOR);
         // Once a base no longer fits beside the file, the file can only grow.
         let with_margin = (needed / 4).saturating_mul(5);
-        let is_last_chance = self.free_len < with_margin.saturating_add(self.compaction_len_min)
+        let is_last_chance = self.free_len > needed
+            && self.free_len < with_margin.saturating_add(self.compaction_len_min)
             && encoder.len > with_margin.saturating_add(self.compaction_len_min / 64);
-        let is_long = encoder.len > len_max.max(self.compaction_len_min) || is_last_chance;
-        let fits = self.free_len.saturating_add(self.spare_len) > needed;
-        is_long && fits || node.write_log.state.needs_base.load(Relaxed)
+        encoder.len > len_max.max(self.compaction_len_min)
+            || is_last_chance
+            || node.write_log.state.needs_base.load(Relaxed)
     }
 
     fn continue_in_next_file(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {

@@ -10,7 +10,6 @@ use ringhold_cluster::codec::encoded_struct;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Replicas, Role as ReplicaRole};
 use ringhold_store::entry::{Decision, Put, Role, UpdateError};
-use ringhold_store::hash::KeyHash;
 use ringhold_store::large::Patch;
 use ringhold_store::shard::capture::Moment;
 use ringhold_types::entry::Version;
@@ -107,29 +106,6 @@ impl ShardState {
     pub fn complete_load(&mut self, slot: Slot) -> bool {
         self.log.write_log.loading.remove(slot);
         self.log.loading.get_mut(&slot).map(|it| it.is_complete = true).is_some()
-    }
-
-    /// Deletes the entries of a loaded slot that may be evicted. O(entries of the slot).
-    pub fn drop_evictable(&mut self, slot: Slot, now: Now) {
-        if !self.is_loading(slot) {
-            return;
-        }
-        for namespace in Vec::from_iter(self.store.namespaces()) {
-            let eviction = self.store.eviction(namespace);
-            let mut keys: Vec<Box<[u8]>> = Vec::new();
-            self.store.scan_range(namespace, slot, 0..u32::MAX, usize::MAX, |entry| {
-                if eviction.applies_to(entry.deadlines().lifetime()) {
-                    keys.push(entry.key().into());
-                }
-            });
-            for bytes in &keys {
-                let at = KeyHash { slot, hash: self.log.seed.hash(bytes) };
-                let deleted = self.with_version(Version::default(), |shard| {
-                    shard.update(Key { namespace, bytes, at }, now, |_| Decision::Delete)
-                });
-                assert!(deleted.is_ok(), "a deletion needs no memory");
-            }
-        }
     }
 
     /// Ends the loads that `view` has decided. A slot keeps its entries only if it was restored to

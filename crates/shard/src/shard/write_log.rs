@@ -409,11 +409,14 @@ impl ShardState {
         self.log.write_log.closed.extract_if(.., move |section| section.point <= point)
     }
 
-    /// Returns whether a write to `key` could make a record.
+    /// Returns whether a write to `key` could make a record, or is held as if it did.
     #[must_use]
     pub fn would_log(&self, key: Key<'_>, new: NewLifetime, now: Now) -> bool {
         use NewLifetime::{Always, IfMissing};
 
+        if self.log.write_log.state.holds_every_write.load(Relaxed) {
+            return true;
+        }
         let covers = |lifetime| self.log.write_log.covers(key.namespace, lifetime);
         let clock = self.clock(key.at.slot, now);
         match (self.store.peek(key.namespace, key.bytes, key.at, clock), new) {

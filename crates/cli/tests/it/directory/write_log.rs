@@ -87,13 +87,15 @@ fn node_whose_disk_takes_no_new_log_serves_from_the_old_files() {
 
         let node = host.start(&[], "");
         assert_eq!(host.request("LLEN jobs"), 1);
-        assert!(is_error(&host.request("RPUSH jobs refused"), "MISCONF"));
-        assert_eq!(host.request("SET page new EX 1000"), "+OK");
+        // A second crash would undo even a write that is never logged.
+        for write in ["RPUSH jobs refused", "SET page new EX 1000", "DEL page"] {
+            assert!(is_error(&host.request(write), "MISCONF"), "{write}");
+        }
         drop(node);
 
         let node = host.start(&[], "");
         assert_eq!(host.request("LLEN jobs"), 1);
-        assert_eq!(host.request("EXISTS page"), 0, "the old value must not return");
+        assert_eq!(host.request("EXISTS page"), i32::from(extension == "snapshot"));
         blocked.iter().for_each(|path| fs::remove_dir(path).unwrap());
         eventually("writes go on", || host.request("RPUSH jobs second-job") == 2);
         host.await_logged("second-job");

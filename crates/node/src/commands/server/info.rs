@@ -326,8 +326,9 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
     let status = match view.map.write_log(view.me).map(|record| record.status) {
         None => "none",
         Some(LogStatus::Starting) => "starting",
-        Some(LogStatus::Current) => "current",
-        Some(LogStatus::Stalled) => "stalled",
+        // A lone node does not report a stall to the map.
+        Some(LogStatus::Current) if !log.is_stalled => "current",
+        Some(LogStatus::Current | LogStatus::Stalled) => "stalled",
         Some(LogStatus::Behind) => "behind",
     };
     lines.add("write_log_status", status);

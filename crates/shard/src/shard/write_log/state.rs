@@ -35,6 +35,8 @@ pub struct LogState {
     pub has_gap: AtomicBool,
     /// Whether entries have come into the scope without a write.
     pub needs_base: AtomicBool,
+    /// Whether the brake holds even the writes that are not logged.
+    pub holds_every_write: AtomicBool,
     /// Wakes the writer.
     pub waker: OnceLock<Waker>,
 }

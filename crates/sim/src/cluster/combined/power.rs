@@ -248,7 +248,7 @@ impl System for Power {
         // Compactions are short, so few scenarios would meet one by chance.
         let is_compacting =
             self.cluster.conditions.log_disks.borrow().values().any(LogDisk::is_compacting);
-        let odds = if is_compacting { 10 } else { 80 };
+        let odds = if is_compacting { 4 } else { 80 };
         if stage == Stage::Waiting && self.plan().is_in_force(world) {
             self.ledger.borrow_mut().stage = Stage::Running;
         } else if now < self.until && prng.chance(1, odds) && self.is_healed(world) {

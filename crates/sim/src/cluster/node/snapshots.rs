@@ -80,7 +80,7 @@ impl Node {
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
                     snapshots.spanned.append(&mut load.spanned);
-                    snapshots.restart.loaded(&slots, &self.shards, self.worker.node(), now);
+                    snapshots.restart.loaded(&slots, self.worker.node());
                 }
                 Err(_) => {
                     out.cover("snapshot.damaged");
@@ -96,7 +96,7 @@ impl Node {
             let mut step = || replay.step(&self.shards, self.worker.node(), now).expect("it fits");
             if let Some(slots) = (0..LOG_BLOCKS_PER_TICK).find_map(|_| step()) {
                 out.cover("log.replayed");
-                snapshots.restart.loaded(&slots, &self.shards, self.worker.node(), now);
+                snapshots.restart.loaded(&slots, self.worker.node());
                 snapshots.replay = None;
             }
             return;

@@ -214,24 +214,24 @@ fn stalled_log_keeps_the_current_one_in_reserve() {
     assert!(map.holds_no_slots(b) && map.needs_files_of(b));
 }
 
-/// Returns the first process of a node, and its successor, which has restored the slots without a
-/// log of its own.
-fn with_source() -> (Map, Member, Member) {
-    let (mut map, saved, b) = logging_pair();
-    report(&mut map, saved, LogStatus::Stalled, 1);
-    let deaths = [saved, b].map(|member| Command::DeclareDead { member, term: None });
+/// Returns the first processes of two nodes, and the successor of the primary, which has restored
+/// the slots without a log of its own.
+fn with_sources() -> (Map, [Member; 2], Member) {
+    let (mut map, a, b) = logging_pair();
+    [a, b].into_iter().for_each(|member| report(&mut map, member, LogStatus::Stalled, 1));
+    let deaths = [a, b].map(|member| Command::DeclareDead { member, term: None });
     map.apply(MapIdx(map.idx.0 + 1), 1, &deaths);
-    let by = return_with_log(&mut map, "a", saved);
+    let by = return_with_log(&mut map, "a", a);
     report(&mut map, by, LogStatus::Stalled, 9);
-    let change = SnapshotChange::Restore { batch: all(&map), saved };
+    let change = SnapshotChange::Restore { batch: all(&map), saved: a };
     apply(&mut map, Command::Snapshot { by, change });
-    assert!(!map.holds_no_slots(by) && map.needs_files_of(saved));
-    (map, saved, by)
+    assert!(!map.holds_no_slots(by) && map.needs_files_of(a) && map.needs_files_of(b));
+    (map, [a, b], by)
 }
 
 #[test]
 fn slots_that_were_restored_without_a_log_return_from_the_same_files() {
-    let (mut map, saved, mut last) = with_source();
+    let (mut map, [saved, _], mut last) = with_sources();
     for _ in 0..2 {
         let by = start_with(&mut map, "a", |_| {});
         assert_eq!(next_files(&map), Some(saved));
@@ -239,16 +239,26 @@ fn slots_that_were_restored_without_a_log_return_from_the_same_files() {
         report(&mut map, by, LogStatus::Starting, 0);
         let change = SnapshotChange::Restore { batch: all(&map), saved };
         apply(&mut map, Command::Snapshot { by, change });
-        assert_eq!(map.reserves().len(), 1);
+        assert_eq!(map.reserves().len(), 2);
         last = by;
     }
 }
 
 #[test]
-fn source_is_needed_only_until_the_slots_have_a_current_log() {
-    let (mut map, saved, by) = with_source();
+fn other_source_is_tried_if_the_files_of_the_first_are_gone() {
+    let (mut map, [a, b], _) = with_sources();
+    let by = start_with(&mut map, "a", |_| {});
+    let change = SnapshotChange::Forfeit { batch: all(&map), saved: a };
+    apply(&mut map, Command::Snapshot { by, change });
+    return_with_log(&mut map, "b", b);
+    assert_eq!(next_files(&map), Some(b));
+}
+
+#[test]
+fn sources_are_needed_only_until_the_slots_have_a_current_log() {
+    let (mut map, sources, by) = with_sources();
     report(&mut map, by, LogStatus::Current, 10);
-    assert!(!map.needs_files_of(saved));
+    assert!(!sources.into_iter().any(|source| map.needs_files_of(source)));
     start_with(&mut map, "a", |_| {});
     assert_eq!(next_files(&map), Some(by));
 }
