@@ -298,8 +298,8 @@ fn relies_on_reserve(View { map, me, .. }: &View) -> bool {
     slots.any(|slot| map.slot(slot).primary == Some(*me))
 }
 
-/// Returns whether a crash would return one of this member's slots to the files that it was restored
-/// from. Those may have entries that are not logged, so the old value of any key could return.
+/// Returns whether a crash would return one of this member's slots to the files of its last
+/// restore. Those may have entries that are not logged, so the old value of any key could return.
 fn has_source(View { map, me, .. }: &View) -> bool {
     let sources = map.reserves().iter().filter(|reserve| reserve.is_source);
     sources.flat_map(|source| source.slots.iter()).any(|slot| map.slot(slot).isr.contains(me))

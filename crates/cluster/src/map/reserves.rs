@@ -45,7 +45,8 @@ impl Map {
     /// Returns whether some slot may yet be loaded from the files of `member`.
     #[must_use]
     pub fn needs_files_of(&self, member: Member) -> bool {
-        self.reserves().iter().any(|it| it.member == member) || !self.holds_no_slots(member)
+        self.reserves().iter().any(|it| it.member == member)
+            || self.configs().any(|(config, _)| config.isr.contains(&member))
     }
 
     /// Returns whether a lost slot must wait until its reserve has released it, or is dead.

@@ -271,7 +271,9 @@ impl Map {
     /// Removes the records of the logs that no slot can return from.
     pub(super) fn settle_write_logs(&mut self) {
         let members = self.version_6.iter().flat_map(|it| it.write_logs.records.keys().copied());
-        let obsolete = members.filter(|it| !self.is_alive(*it) && !self.needs_files_of(*it));
+        let obsolete = members.filter(|&member| {
+            !self.is_alive(member) && self.holds_no_slots(member) && !self.needs_files_of(member)
+        });
         for member in Vec::from_iter(obsolete) {
             self.write_logs_mut().and_then(|logs| logs.records.remove(&member));
         }

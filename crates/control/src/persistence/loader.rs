@@ -183,8 +183,9 @@ impl Task {
 
     fn replay(&mut self, files: &LogFiles, request: &LoadRequest, map: &Map) {
         // The replay reports a file that cannot be opened.
-        let outline = |point| Outline::read(open(&files.for_replay()).unwrap_or_default(), point);
-        if self.restart.defer_log(request, outline, map) {
+        let written_ms =
+            |point| Outline::written_ms(open(&files.for_replay()).unwrap_or_default(), point);
+        if self.restart.defer_log(request, written_ms, map) {
             return;
         }
         let is_canceled = &|| self.is_canceled();

@@ -22,7 +22,6 @@ use ringhold_types::id::{MapIdx, Member};
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
-use crate::write_log::outline::Outline;
 
 /// The next action for the caller of [`WarmRestart::poll`].
 #[derive(Debug)]
@@ -96,19 +95,19 @@ impl WarmRestart {
         true
     }
 
-    /// Like [`Self::defer`], for a predecessor that has left only a write log. `outline` reads
-    /// it up to the given confirmed point.
+    /// Like [`Self::defer`], for a predecessor that has left only a write log. `written_ms` reads
+    /// the Unix time at which a replay ends, given the confirmed point.
     pub fn defer_log(
         &mut self,
         request: &LoadRequest,
-        outline: impl FnOnce(u64) -> Outline,
+        written_ms: impl FnOnce(u64) -> u64,
         map: &Map,
     ) -> bool {
         let is_deferred = self.defer(request, Finding::OnlyLog, map);
         // A lone node has no other log to compare it with, and saves the time.
         if is_deferred && map.nodes().count() > 1 {
             let confirmed = map.write_log(request.saved).unwrap_or_default().confirmed;
-            self.written_ms = outline(confirmed).mark.wall_ms;
+            self.written_ms = written_ms(confirmed);
         }
         is_deferred
     }

@@ -82,6 +82,11 @@ impl Outline {
         Self { origin, generations, namespaces, mark: last.mark, lens, damage }
     }
 
+    /// Returns the Unix time at which a replay of `files` ends, or 0 if it has nothing to apply.
+    pub fn written_ms(files: impl IntoIterator<Item = impl Read>, confirmed: u64) -> u64 {
+        Self::read(files, confirmed).mark.wall_ms
+    }
+
     /// Returns whether no slot has been reset since the log was written.
     #[must_use]
     pub fn is_current_in(&self, map: &Map) -> bool {

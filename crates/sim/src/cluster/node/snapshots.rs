@@ -127,8 +127,8 @@ impl Node {
         let mut own = files.range(..=request.saved).filter(|it| it.0.node == request.saved.node);
         let has_logged = !log.is_empty() || request.has_missed_writes(map);
         if !has_snapshot && has_logged && request.purpose == Purpose::Restore {
-            let outline = |point| Outline::read(log.iter().map(Vec::as_slice), point);
-            if !snapshots.restart.defer_log(request, outline, map) {
+            let written_ms = |point| Outline::written_ms(log.iter().map(Vec::as_slice), point);
+            if !snapshots.restart.defer_log(request, written_ms, map) {
                 snapshots.replay = self.begin_replay(log, request, map, now, out);
             }
         } else if let Some((_, file)) = own.next_back() {

@@ -17,6 +17,8 @@ use crate::cluster::replicas::TTL_BEYOND_RUN;
 /// The keys that one editor changes in turn.
 const KEY_COUNT: usize = 3;
 const ACCOUNT_COUNT: usize = 12;
+/// The elements of a long push.
+const LARGE_COUNT: usize = 300;
 /// A value of this many bytes is deleted, so that nothing is evicted.
 const VALUE_LEN_MAX: usize = 70_000;
 
@@ -65,11 +67,12 @@ impl Editor {
             _ if len > VALUE_LEN_MAX => Write::Delete,
             0 => Write::Delete,
             1 => Write::Expire,
+            _ if key.state.has_ttl && self.prng.chance(1, 4) => Write::Persist,
             2..=5 => Write::Persist,
             6..=15 if key.is_list => Write::Pop,
             6..=9 => Write::Set(number.to_string()),
             _ if key.is_list => {
-                let count = if is_large { 300 } else { 1 };
+                let count = if is_large { LARGE_COUNT } else { 1 };
                 Write::Push((0..count).map(|idx| format!("{number:0>80}-{idx}")).collect())
             }
             _ => Write::Append(number.to_string().repeat(if is_large { 1000 } else { 1 })),
@@ -137,7 +140,9 @@ impl Application for Editor {
         }
         let idx = random_index(&mut self.prng, KEY_COUNT);
         let mut key = self.keys.remove(idx);
-        let written = if !key.state.elements.is_empty() && self.prng.chance(1, 30) {
+        // The rename of a large list is logged as a whole new entry.
+        let odds = if key.state.elements.len() >= LARGE_COUNT { 4 } else { 30 };
+        let written = if !key.state.elements.is_empty() && self.prng.chance(1, odds) {
             self.rename(&mut key, commands, ledger)
         } else {
             let write = self.draw_write(&key);
