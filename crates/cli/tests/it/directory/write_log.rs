@@ -79,9 +79,9 @@ fn node_whose_disk_takes_no_new_log_serves_from_the_old_files() {
         assert_eq!(host.request("RPUSH jobs first-job"), 1);
         host.await_logged("first-job");
         if extension == "snapshot" {
-            stop(node)
+            stop(node);
         } else {
-            drop(node)
+            drop(node);
         }
         let blocked = block_next_logs(&host.files(extension)[0]);
 
