@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringhold_testkit::server::{Server, exe, ringhold};
+use ringhold_testkit::server::{Server, await_settled, exe, ringhold};
 use ringhold_testkit::{Folder, Process, eventually};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -96,7 +96,10 @@ fn sighup_reloads_the_password_file() {
 
 #[test]
 fn membership_changes_and_unknown_commands_are_logged() {
-    let [a, _b, c] = three_ready_nodes();
+    let mut nodes = three_ready_nodes();
+    // A node can be ready before it is the primary of any slot.
+    await_settled(&mut nodes);
+    let [a, _b, c] = nodes;
     a.await_line(" INFO node{name=a}: node c joined the cluster");
     drop(c);
     a.await_line(" WARN node{name=a}: failover of ");
