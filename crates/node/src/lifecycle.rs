@@ -299,7 +299,7 @@ impl Lifecycle {
     }
 
     fn publish(&mut self, view: &Arc<View>, ctx: &mut Context<'_>) -> Option<()> {
-        ctx.node.write_log.announce(&view.map);
+        ctx.node.write_log.announce(view);
         self.refill.follow(view, ctx.node, ctx.now.instant);
         if matches!(self.mode, Mode::Restarting) {
             self.finish_restart(view, ctx)?;

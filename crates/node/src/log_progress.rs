@@ -4,13 +4,16 @@
 //! The writer records its progress here. Another thread [reviews](LogProgress::review) it, because
 //! the writer itself may be stuck on the disk.
 
+mod cover;
+
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use cover::{Cover, Lease, Reserves};
+use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::map::write_logs::{LogChange, LogStatus};
-use ringhold_cluster::map::{Map, SlotConfig};
+use ringhold_cluster::map::write_logs::{LogChange, LogRecord, LogStatus};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::write_log::{Brake, LogState, Scope};
@@ -49,17 +52,25 @@ pub struct LogProgress {
     progress: Mutex<Progress>,
 }
 
+/// How many of the logged entries the files have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// The first base is not complete.
+    #[default]
+    Starting,
+    Whole,
+    /// The disk has not taken some of them, and no later base is complete.
+    Lossy,
+}
+
 /// What the writer has recorded.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Progress {
     pub(crate) scope: Scope,
     pub(crate) is_started: bool,
-    /// Whether the files have all logged entries.
-    pub(crate) is_whole: bool,
-    /// Whether they lack some because the disk did not take them.
-    pub(crate) has_lost_records: bool,
-    /// Whether they lack slots that have been loaded, until the next base is complete.
+    pub(crate) contents: Contents,
+    /// Whether the files lack slots that have been loaded, until the next base is complete.
     pub(crate) lacks_loads: bool,
     pub(crate) is_compacting: bool,
     pub(crate) files_len: u64,
@@ -80,6 +91,10 @@ pub(crate) struct Progress {
     pub(crate) error: Option<String>,
     /// The newest map that a shard may have applied.
     pub(crate) map_idx: MapIdx,
+    /// Those of that map.
+    reserves: Reserves,
+    /// Present while other logs stand in for this one.
+    lease: Option<Lease>,
     stalled_since: Option<Instant>,
     is_stall_long: bool,
     is_late: bool,
@@ -108,32 +123,6 @@ pub struct LogSummary {
     pub error: Option<String>,
 }
 
-/// The other logs of this member's slots.
-#[derive(Clone, Copy, Default)]
-struct Cover {
-    /// Whether one takes writes that this log lacks.
-    has_any: bool,
-    /// Whether there is one for each slot that this member serves, or may yet restore.
-    has_all: bool,
-}
-
-impl Cover {
-    fn of(View { map, me, .. }: &View) -> Self {
-        let is_covered = |config: &SlotConfig| map.has_current_log(config, *me);
-        let is_own =
-            |config: &SlotConfig| config.isr.contains(me) || config.transfer_id_of(*me).is_some();
-        let is_served = |config: &SlotConfig| {
-            config.primary == Some(*me)
-                || map.is_lost(config) && config.isr.iter().any(|saved| saved.node == me.node)
-        };
-        let configs = || map.configs().map(|(config, _)| config);
-        Self {
-            has_any: configs().any(|config| is_own(config) && is_covered(config)),
-            has_all: configs().all(|config| !is_served(config) || is_covered(config)),
-        }
-    }
-}
-
 impl LogProgress {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Progress> {
         lock(&self.progress)
@@ -153,7 +142,7 @@ impl LogProgress {
             files_len: progress.files_len,
             is_compacting: progress.is_compacting,
             is_stalled: progress.is_stall_long
-                || progress.has_lost_records
+                || progress.is_lossy()
                 || progress.pause_count >= SLOW_PAUSE_COUNT,
             lacks_space: progress.lacks_space,
             error: progress.error.clone(),
@@ -192,7 +181,7 @@ impl LogProgress {
         let is_current = map.write_log(*me).is_some_and(|it| it.status == LogStatus::Current);
         progress.scope == Scope::Off
             || !map.has_version_6()
-            || is_current && progress.is_whole && !progress.lacks_loads
+            || is_current && progress.contents == Contents::Whole && !progress.lacks_loads
     }
 
     /// Returns whether the loaded slots may be served: this log has them, or the map knows that it
@@ -200,12 +189,21 @@ impl LogProgress {
     pub(crate) fn may_restore(&self, view: &View) -> bool {
         let record = view.map.write_log(view.me);
         let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
-        self.is_safe(view) || is_marked && self.lock().has_lost_records
+        self.is_safe(view) || is_marked && self.lock().is_lossy()
     }
 
-    /// Notes a map before any shard gets it.
-    pub(crate) fn announce(&self, map: &Map) {
-        self.lock().map_idx = map.idx;
+    /// Notes a view before any shard gets it. A slot with a reserve must not take a single write,
+    /// so its brake cannot wait for the next review.
+    pub(crate) fn announce(&self, view: &View) {
+        let progress = &mut *self.lock();
+        progress.map_idx = view.map.idx;
+        progress.reserves = Reserves::of(view);
+        if progress.reserves.has_source {
+            self.state.holds_every_write.store(true, Relaxed);
+        }
+        if progress.reserves.has_served && self.state.brake() != Brake::Refuse {
+            self.state.set_limits(self.state.backlog_len_max(), Brake::Wait);
+        }
     }
 
     /// Follows a map that the shards have applied.
@@ -231,30 +229,30 @@ impl LogProgress {
         let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
         let has_failed = progress.error.is_some() || write_time >= FAILURE_TIME;
         if has_failed && progress.lacks_loads {
-            progress.note_loss();
+            progress.contents = Contents::Lossy;
         }
         let stall_time = progress.note_stall(is_stuck, now);
         progress.is_stall_long = stall_time >= Some(BEHIND_TIME);
-        let is_unwell = stall_time.is_some() || !progress.is_whole;
+        let is_unwell = stall_time.is_some() || progress.contents != Contents::Whole;
         let cover = if is_unwell { Cover::of(view) } else { Cover::default() };
         let is_marked = record.is_some_and(|it| it.status != LogStatus::Current);
 
         let backlog_len_max = (limit / BACKLOG_DIVISOR).clamp(BACKLOG_LEN_MIN, BACKLOG_LEN_MAX);
         let is_overflowing = self.state.backlog_len() > GAP_FACTOR * backlog_len_max;
-        if is_overflowing && is_marked && (cover.has_any || progress.has_lost_records) {
+        if is_overflowing && is_marked && (cover.has_any || progress.is_lossy()) {
             mark("log.gap");
             self.state.has_gap.store(true, Relaxed);
-            progress.note_loss();
+            progress.contents = Contents::Lossy;
             // The shards drop their records when a section ends.
             self.state.end_point();
         }
-        progress.is_left_behind |=
-            cover.has_any && (progress.is_stall_long || progress.has_lost_records);
-        let brake = if cover.has_all && is_marked {
+        progress.is_left_behind |= cover.has_any && (progress.is_stall_long || progress.is_lossy());
+        let is_leased = progress.renew_lease(cover, &view.map, &self.state, now);
+        let brake = if is_leased && is_marked && !progress.reserves.has_served {
             Brake::Off
         } else if has_failed && !cover.has_all {
             Brake::Refuse
-        } else if is_stuck || is_late || progress.has_lost_records || relies_on_reserve(view) {
+        } else if is_stuck || is_late || progress.is_lossy() || progress.reserves.has_served {
             Brake::Wait
         } else if is_unconfirmed && !without(Rule::LogConfirmationWait) {
             mark("log.confirmation-wait");
@@ -262,47 +260,19 @@ impl LogProgress {
         } else {
             Brake::OnBacklog
         };
-        let is_unfit = progress.lacks_loads && progress.has_lost_records;
-        self.state.holds_every_write.store(is_unfit || has_source(view), Relaxed);
+        let is_unfit = progress.lacks_loads && progress.is_lossy();
+        self.state.holds_every_write.store(is_unfit || progress.reserves.has_source, Relaxed);
         progress.count_pauses(self.state.brake(), brake, now);
         self.state.set_limits(backlog_len_max, brake);
 
         progress.is_late = is_late;
-        let status = progress.status(view);
-        let wanted = progress.wanted.max(view.map.wanted_sync_point());
-        let change = if view.map.reserves().iter().any(|it| it.member == view.me) {
-            LogChange::Release { as_of: view.map.idx }
-        } else if record.is_some_and(|it| it.status == status && it.confirmed >= wanted) {
-            return None;
-        } else {
-            LogChange::Report { status, synced: progress.synced, wanted: progress.wanted }
-        };
-        let is_repeated =
-            |(sent, at): (LogChange, Instant)| sent == change && now.since(at) < RESEND_INTERVAL;
-        if progress.sent.is_some_and(is_repeated) {
-            return None;
-        }
-        progress.sent = Some((change, now));
-        Some(Command::WriteLog { by: view.me, change })
+        progress.next_report(view, now).map(|change| Command::WriteLog { by: view.me, change })
     }
 }
 
 /// Returns whether the changes from `since` on have been at risk for too long.
 fn is_overdue(since: Option<Instant>, now: Instant) -> bool {
     since.is_some_and(|since| now.since(since) >= UNSAFE_TIME_MAX)
-}
-
-/// Returns whether this member serves a slot that a crash would return to the state of a reserve.
-fn relies_on_reserve(View { map, me, .. }: &View) -> bool {
-    let mut slots = map.reserves().iter().flat_map(|reserve| reserve.slots.iter());
-    slots.any(|slot| map.slot(slot).primary == Some(*me))
-}
-
-/// Returns whether a crash would return one of this member's slots to the files of its last
-/// restore. Those may have entries that are not logged, so the old value of any key could return.
-fn has_source(View { map, me, .. }: &View) -> bool {
-    let sources = map.reserves().iter().filter(|reserve| reserve.is_source);
-    sources.flat_map(|source| source.slots.iter()).any(|slot| map.slot(slot).isr.contains(me))
 }
 
 impl Progress {
@@ -318,13 +288,50 @@ impl Progress {
             return Some(now.since(*self.stalled_since.get_or_insert(now)));
         }
         self.stalled_since = None;
-        self.is_left_behind &= self.has_lost_records;
+        self.is_left_behind &= self.is_lossy();
         None
     }
 
-    fn note_loss(&mut self) {
-        self.is_whole = false;
-        self.has_lost_records = true;
+    fn is_lossy(&self) -> bool {
+        self.contents == Contents::Lossy
+    }
+
+    /// Returns whether other logs have this member's changes, apart from the last second.
+    fn renew_lease(&mut self, cover: Cover, map: &Map, state: &LogState, now: Instant) -> bool {
+        if !cover.has_all {
+            self.lease = None;
+            return false;
+        }
+        let unsynced_since = self.unsynced_since.unwrap_or(now);
+        let lease = self.lease.get_or_insert_with(|| Lease::new(unsynced_since, state, now));
+        lease.renew(map, state, now);
+        !lease.has_expired(now) || without(Rule::LogLease)
+    }
+
+    /// Returns what the map has yet to learn about this log, unless that has just been sent.
+    fn next_report(&mut self, view: &View, now: Instant) -> Option<LogChange> {
+        let status = self.status(view);
+        let wanted = self.wanted.max(self.lease.as_ref().map_or(0, Lease::wanted));
+        let point = view.map.wanted_sync_point();
+        let is_shown = |record: LogRecord| {
+            // No stable point waits for this log, so it reports again only once it has got further.
+            let is_passed_over =
+                status != LogStatus::Current && record.synced == self.synced && self.synced < point;
+            record.status == status
+                && (record.confirmed >= wanted.max(point) || is_passed_over && wanted <= point)
+        };
+        let change = if view.map.reserves().iter().any(|it| it.member == view.me) {
+            LogChange::Release { as_of: view.map.idx }
+        } else if view.map.write_log(view.me).is_some_and(is_shown) {
+            return None;
+        } else {
+            LogChange::Report { status, synced: self.synced, wanted }
+        };
+        if self.sent.is_some_and(|(sent, at)| sent == change && now.since(at) < RESEND_INTERVAL) {
+            return None;
+        }
+        self.sent = Some((change, now));
+        Some(change)
     }
 
     /// Notices a disk that keeps up with plain writes, but not with the confirmation of
@@ -342,7 +349,7 @@ impl Progress {
     fn status(&self, view: &View) -> LogStatus {
         if self.is_left_behind {
             LogStatus::Behind
-        } else if !self.is_whole {
+        } else if self.contents != Contents::Whole {
             LogStatus::Starting
         } else if (self.is_late || self.stalled_since.is_some()) && !view.is_standalone() {
             LogStatus::Stalled

@@ -30,7 +30,8 @@ pub struct Reserve {
     /// The first map in which it is out of sync.
     pub since: MapIdx,
     pub slots: SlotSet,
-    /// Whether it left them at a restore. They then take no write at all.
+    /// Whether the slots were restored from its files, and no new log has taken them. They then
+    /// accept no write at all.
     pub is_source: bool,
 }
 encoded_struct!(Reserve { member, since, slots, is_source });

@@ -190,6 +190,8 @@ rules! {
     LogCut,
     /// Writes wait while the transactions before them are unconfirmed for too long.
     LogConfirmationWait,
+    /// A member relies on the logs of others only while they confirm its recent changes.
+    LogLease,
     /// A command that relies on the replicas waits until their write logs have caught up.
     LogBeforeMap,
     /// Memory is surveyed only after the snapshots are loaded, and also on nodes that look empty.

@@ -21,6 +21,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::file::{Encoder, Generations, Mark, Origin};
+use crate::log_progress::Contents;
 use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
 
@@ -259,8 +260,7 @@ impl LogWriter {
             && !node.write_log.state.has_gap.load(Relaxed)
             && !node.write_log.state.needs_base.load(Relaxed)
         {
-            progress.is_whole = true;
-            progress.has_lost_records = false;
+            progress.contents = Contents::Whole;
             progress.lacks_loads = false;
         }
         progress.is_started = true;

@@ -319,6 +319,7 @@ impl LogBuffer {
 
     fn rewrite(&mut self, namespace: NamespaceId, slot: Slot, key: &[u8]) {
         self.rewrites.insert((namespace, slot, key.into()));
+        self.state.note_growth();
         self.state.raise_point(1);
     }
 
@@ -371,6 +372,7 @@ impl LogBuffer {
         self.state.add_backlog((len - self.counted_len) as u64);
         self.counted_len = len;
         self.count_at_len = len + COUNT_STEP_LEN;
+        self.state.note_growth();
         self.state.raise_point(1);
         if self.state.is_flush_due() {
             self.state.wake();

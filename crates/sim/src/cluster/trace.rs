@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ringhold_cluster::map::colocation::Round;
+use ringhold_cluster::map::write_logs::LogRecord;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -14,8 +15,8 @@ use crate::workload::GROUP_LEN;
 /// Maximum number of distinct slot changes printed.
 const SHOWN_MAX: usize = 12;
 
-/// Describes how `new` differs from `old`: the members added and removed, the moves of keys, and
-/// for each distinct slot change the first slot and the number of slots.
+/// Describes how `new` differs from `old`: the members added and removed, their write logs, the
+/// moves of keys, and for each distinct slot change the first slot and the number of slots.
 #[must_use]
 pub fn changes(old: &Map, new: &Map) -> String {
     let mut text = format!("map {} after {}", new.idx.0, old.idx.0);
@@ -30,6 +31,10 @@ pub fn changes(old: &Map, new: &Map) -> String {
     }
     if old.slow_members() != new.slow_members() {
         write(format!(", slow {:?}", Vec::from_iter(new.slow_members().iter().copied().map(name))));
+    }
+    for member in after.iter().copied().filter(|it| old.write_log(*it) != new.write_log(*it)) {
+        let LogRecord { status, synced, confirmed, .. } = new.write_log(member).unwrap_or_default();
+        write(format!(", log of {} {status:?} {confirmed}/{synced}", name(member)));
     }
     if let Some(Round { namespace, phase, step, votes, .. }) = &new.colocations().round {
         let way = if step.is_inbound() { "in" } else { "out" };

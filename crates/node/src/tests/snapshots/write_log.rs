@@ -1,5 +1,7 @@
 //! Writing the log of a standalone node, and replaying it in another process.
 
+mod cover;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -29,6 +29,7 @@ pub struct LogState {
     point: AtomicU64,
     backlog_len: AtomicU64,
     backlog_len_max: AtomicU64,
+    has_grown: AtomicBool,
     /// The index in [`Self::BRAKES`].
     brake: AtomicU8,
     /// Whether records are being dropped, so that the log must start again with a base.
@@ -86,6 +87,17 @@ impl LogState {
 
     pub fn add_backlog(&self, len: u64) {
         self.backlog_len.fetch_add(len, Relaxed);
+    }
+
+    /// Notes that a shard has made records. It does so for the first one after each sync point.
+    pub(super) fn note_growth(&self) {
+        self.has_grown.store(true, Relaxed);
+    }
+
+    /// Returns whether a shard has made records since the last call, if a point ended right after
+    /// each call that returned true.
+    pub fn take_has_grown(&self) -> bool {
+        self.has_grown.swap(false, Relaxed)
     }
 
     pub fn remove_backlog(&self, len: u64) {

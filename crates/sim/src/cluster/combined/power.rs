@@ -24,6 +24,7 @@ use crate::cluster::faults::random_index;
 use crate::cluster::log_disk::LogDisk;
 use crate::cluster::{Cluster, KEYS_MAX, Variant, newest_map};
 use crate::coverage::{Minimum, minimum};
+use crate::disk::DiskFaults;
 use crate::faults::KindSet;
 use crate::history::Key;
 use crate::host::HostKind;
@@ -52,8 +53,12 @@ const MINIMUMS: &[Minimum] = &[
     minimum("log.rewritten", 80),
     minimum("log.several-files", 5),
     minimum("log.source", 10),
+    minimum("power.all-disks", 5),
     minimum("power.bad-disk", 20),
 ];
+
+/// The time that each sync takes on a disk that hangs.
+const HANG_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -62,6 +67,8 @@ enum Action {
     Start(HostId),
     FillDisk(HostId),
     SlowDisk(HostId),
+    /// The metadata log is on that disk too.
+    HangDisk(HostId),
     RepairDisk(HostId),
 }
 
@@ -106,7 +113,12 @@ impl Power {
                 disks.entry(host).or_default().delay =
                     Duration::from_millis(one_of(prng, &[700, 1200, 5000]));
             }
+            Action::HangDisk(host) => {
+                disks.entry(host).or_default().delay = HANG_TIME;
+                world.set_disk_faults(host, DiskFaults { delay: HANG_TIME, ..Default::default() });
+            }
             Action::RepairDisk(host) => {
+                world.set_disk_faults(host, DiskFaults::default());
                 let disk = disks.entry(host).or_default();
                 disk.is_full = false;
                 disk.delay = Duration::ZERO;
@@ -121,7 +133,7 @@ impl Power {
         let promises = &mut *self.promises.borrow_mut();
         let mut script = Script::new();
         promises.second_disk_fault_at = None;
-        let (event, is_clean) = match prng.below(9) {
+        let (event, is_clean) = match prng.below(10) {
             0..=2 => {
                 crash(&hosts, 0, 0, prng, &mut script);
                 ("power.all", true)
@@ -153,6 +165,18 @@ impl Power {
                     script.push((end_ms + prng.below(1000), Action::RepairDisk(host)));
                 }
                 ("power.no-space", false)
+            }
+            9 => {
+                let hang_ms = 1500 + prng.below(1500);
+                let crash_ms = hang_ms + prng.below(4000);
+                promises.second_disk_fault_at = Some(world.now());
+                script.push((0, Action::SlowDisk(victim)));
+                for &host in &hosts {
+                    script.push((hang_ms, Action::HangDisk(host)));
+                    script.push((crash_ms, Action::RepairDisk(host)));
+                }
+                crash(&hosts, crash_ms, 0, prng, &mut script);
+                ("power.all-disks", false)
             }
             _ => {
                 let fault = one_of(prng, &[Action::FillDisk(victim), Action::SlowDisk(victim)]);

@@ -77,6 +77,7 @@ impl Node {
             out.note(|| format!("cannot load its write log: {error}"));
             return None;
         }
+        out.note(|| format!("replays {} slots up to {:?}", request.slots.len(), outline.mark));
         if request.lacks_better_log(map) {
             out.cover("log.accepted");
             let is_better =
