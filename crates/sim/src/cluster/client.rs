@@ -496,6 +496,9 @@ impl Client {
             }
         };
         let Some(parsed) = parsed else { return };
+        if matches!(parsed, ParsedReply::InDoubt) {
+            out.cover("cluster.in-doubt");
+        }
         if parsed.failure().is_some_and(|failure| self.apply_retry_policy(failure, now, out)) {
             return;
         }
@@ -558,10 +561,7 @@ impl Client {
                 out.push(Output::ValuesRead { call: CallId(current.call), values });
                 Outcome::Done(reply(0, 0, true))
             }
-            ParsedReply::InDoubt => {
-                out.cover("cluster.in-doubt");
-                Outcome::Unknown
-            }
+            ParsedReply::InDoubt => Outcome::Unknown,
             ParsedReply::NotServed => {
                 out.cover("cluster.not-served");
                 Outcome::NotApplied
