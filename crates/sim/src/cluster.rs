@@ -259,6 +259,9 @@ const REPLICAS_MIN: usize = 2;
 
 /// Maximum time that a client may be stalled while one link at a time is cut.
 const WAIT_MAX: Duration = Duration::from_millis(1200);
+/// The nodes take this long to notice a cut and relay around it. A series of shorter cuts may
+/// therefore stall a client for this time each.
+const WAIT_PER_CUT: Duration = Duration::from_millis(400);
 
 /// Returns the fault kinds that the cluster must tolerate.
 fn kinds() -> KindSet {
@@ -269,16 +272,20 @@ fn kinds() -> KindSet {
     KindSet::COMMON.without(without).with(FaultKind::Own)
 }
 
-/// Finds the longest gap between two operations of one client after `begin`. Returns its length,
-/// the client and its start.
-fn longest_wait(world: &World, begin: Moment) -> Option<(Duration, HostId, Moment)> {
+/// Finds a gap between two operations of one client after `begin` that the cuts do not explain.
+/// Returns its length, the client and its start.
+fn long_wait(world: &World, begin: Moment) -> Option<(Duration, HostId, Moment)> {
     let mut next = BTreeMap::new();
     let records = world.history().records().iter().rev();
-    let waits = records.take_while(|record| record.invoked > begin).map(|record| {
+    let mut waits = records.take_while(|record| record.invoked > begin).map(|record| {
         let next = next.insert(record.client, record.invoked).unwrap_or_else(|| world.now());
         (next.since(record.invoked), record.client, record.invoked)
     });
-    waits.max_by_key(|wait| wait.0)
+    waits.find(|&(wait, _, since)| {
+        // One more cut may have begun before the request.
+        let cut_count = world.cut_count(since..since.after(wait)) + 1;
+        wait > WAIT_MAX.max(WAIT_PER_CUT * u32::try_from(cut_count).expect("a run has few cuts"))
+    })
 }
 
 fn nodes(world: &World) -> impl Iterator<Item = &Node> {
@@ -514,8 +521,8 @@ impl Cluster {
 
     fn check_waits(&self, world: &World) -> Result<(), Anomaly> {
         let is_bounded = self.variant == Variant::OneLink && self.mode == Some(Mode::OneAtATime);
-        let wait = self.healthy_at.get().and_then(|begin| longest_wait(world, begin));
-        match wait.filter(|wait| is_bounded && wait.0 > WAIT_MAX) {
+        let wait = self.healthy_at.get().and_then(|begin| long_wait(world, begin));
+        match wait.filter(|_| is_bounded) {
             Some((wait, client, since)) => {
                 let text = format!("{client} stalled for {wait:?} from {since}");
                 Err(Anomaly { kind: "wait", text })

@@ -11,6 +11,8 @@ mod processes;
 mod storage;
 mod traffic;
 
+use std::collections::BTreeSet;
+
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
@@ -145,6 +147,8 @@ pub struct World {
     coverage: Coverage,
     digest: Digest,
     counts: Counts,
+    /// The moments at which links have been cut.
+    cuts: BTreeSet<Moment>,
     trace: Option<Vec<String>>,
 }
 
@@ -167,6 +171,7 @@ impl World {
             coverage: Coverage::default(),
             digest: Digest::new(),
             counts: Counts::default(),
+            cuts: BTreeSet::new(),
             trace: None,
         }
     }

@@ -206,7 +206,7 @@ impl Cluster {
             (_, false, _) => {}
         }
         let map = newest_map(world).filter(|_| is_calm);
-        ledger.handoff.check(map.map(|it| it.idx), now)?;
+        ledger.handoff.check(map.map(|it| it.idx), world)?;
         ledger.check_beliefs(world)
     }
 

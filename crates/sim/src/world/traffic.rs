@@ -1,5 +1,7 @@
 //! Connection traffic: connecting, sending frames, closing, resets and timeouts.
 
+use std::ops::Range;
+
 use ringhold_types::time::Duration;
 
 use crate::host::{Delivery, HostKind};
@@ -17,6 +19,12 @@ impl World {
     pub(crate) fn cut(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("cut {from} to {to}"));
         self.network.cut(from, to);
+        self.cuts.insert(self.now);
+    }
+
+    /// Returns how often a link has been cut in `period`.
+    pub(crate) fn cut_count(&self, period: Range<Moment>) -> usize {
+        self.cuts.range(period).count()
     }
 
     /// Removes one cut from a link. Once none is left, waiting data is retransmitted.

@@ -8,7 +8,9 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::DELIVERY_TIME;
 use crate::check::Anomaly;
+use crate::cluster::nodes;
 use crate::time::Moment;
+use crate::world::World;
 
 /// A removal that has taken this long may have stopped waiting for the reader.
 const PATIENCE: Duration = Duration::from_millis(150);
@@ -52,15 +54,17 @@ impl Trial {
     }
 
     /// Takes the newest `map` if the cluster is calm.
-    pub(super) fn check(&mut self, map: Option<MapIdx>, now: Moment) -> Result<(), Anomaly> {
+    pub(super) fn check(&mut self, map: Option<MapIdx>, world: &World) -> Result<(), Anomaly> {
         let Some(reader) = &self.reader else { return Ok(()) };
+        let now = world.now();
         let Some((_, since)) = self.undisturbed.filter(|(idx, _)| Some(*idx) == map) else {
             let undisturbed = map.map(|idx| (idx, now));
             *self = Self { reader: self.reader.take(), undisturbed, ..Self::default() };
             return Ok(());
         };
         self.is_registered = now.since(since) >= DELIVERY_TIME;
-        if self.is_overtaken {
+        // A client may not have noticed that its connection is gone.
+        if self.is_overtaken && nodes(world).any(|node| node.has_client(reader)) {
             let text = format!("a removal has taken the element of {reader}");
             return Err(Anomaly { kind: "reader-overtaken", text });
         }
