@@ -20,6 +20,8 @@ const LOG: &str = "meta";
 const LOG_ASIDE: &str = "meta.aside";
 /// The temporary file that is renamed to replace the log.
 const LOG_NEW: &str = "meta.new";
+/// The empty file that holds the log's reserve until the node first writes one.
+const LOG_RESERVE: &str = "meta.reserve";
 /// The file with the id of the cluster that the node has joined, as 32 hexadecimal digits and a
 /// line feed. Only voters and learners have a log to show that. 0.4.0 leaves the file empty.
 const JOINED: &str = "joined";
@@ -109,7 +111,10 @@ impl DataDir {
                 Ok(recovered) => Log::Intact(Box::new(recovered)),
                 Err(source) => Log::Broken(DataDirError::Damaged { path: log, source }),
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Log::None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                reserve_first_log(path);
+                Log::None
+            }
             Err(source) => return Err(unusable(source)),
         };
         Ok((Self { path: path.to_owned(), folder }, found))
@@ -128,6 +133,7 @@ impl DataDir {
     /// [`DataDirError::Unusable`] if the rename or the fsync fails.
     pub(crate) fn set_aside(&self) -> Result<(), DataDirError> {
         let renamed = std::fs::rename(self.path.join(LOG), self.path.join(LOG_ASIDE));
+        reserve_first_log(&self.path);
         let done = renamed.and_then(|()| sync_directory(&self.folder));
         done.map_err(|source| DataDirError::Unusable { path: self.path.clone(), source })
     }
@@ -157,7 +163,9 @@ impl DataDir {
                 std::fs::rename(&new, self.path.join(LOG))?;
                 sync_directory(&self.folder)?;
                 *file = Some(next);
-                // Claim the old log's space before another program does.
+                // Only the first log finds this file. The later ones claim the old log's space,
+                // before another program does.
+                drop(std::fs::rename(self.path.join(LOG_RESERVE), &new));
                 drop(open_spare(&self.path, bytes.len()));
                 Ok(())
             }
@@ -179,6 +187,13 @@ fn open_spare(folder: &Path, len: usize) -> io::Result<File> {
     }
     reserve(&file, RESERVE_LEN_MIN.max(2 * len as u64));
     Ok(file)
+}
+
+/// Tries to reserve the space of a log, so that a node can become a voter on a full disk.
+fn reserve_first_log(folder: &Path) {
+    if let Ok(file) = create_private(&folder.join(LOG_RESERVE)) {
+        reserve(&file, RESERVE_LEN_MIN);
+    }
 }
 
 /// Allocates `len` bytes without changing the file's length, if the file system can.
@@ -234,6 +249,23 @@ pub(super) fn mark_joined(path: &Path, cluster: ClusterId) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn node_without_a_log_has_the_space_of_one_and_of_its_replacement() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        let path = std::env::temp_dir().join(format!("ringhold-reserve-{}", std::process::id()));
+        let allocated_len = || -> u64 {
+            let files = std::fs::read_dir(&path).unwrap();
+            files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum()
+        };
+        let (dir, _) = DataDir::open(&path).unwrap();
+        let before = allocated_len();
+        dir.write(&mut None, Write::Replace(b"log".to_vec())).unwrap();
+        assert_eq!(allocated_len(), before);
+        std::fs::remove_dir_all(path).unwrap();
+    }
 
     #[test]
     fn data_directory_is_locked_and_a_damaged_log_is_detected() {
