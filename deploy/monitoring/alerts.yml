@@ -281,7 +281,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of a write log is full or slow, so its slots have one log fewer."
+          summary: "The disk of a write log is full or slow, so its slots have one log fewer, and a drain may wait for it."
           description: "Check the free space and the speed of the disk with --snapshot-dir on {{ $labels.instance }}."
       - alert: RingholdWriteLogSpace
         expr: ringhold_health_problem{code="write-log-space"} > 0

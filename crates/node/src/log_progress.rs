@@ -320,7 +320,7 @@ impl Progress {
             record.status == status
                 && (record.confirmed >= wanted.max(point) || is_passed_over && wanted <= point)
         };
-        let change = if view.map.reserves().iter().any(|it| it.member == view.me) {
+        let change = if view.map.must_release(view.me) {
             LogChange::Release { as_of: view.map.idx }
         } else if view.map.write_log(view.me).is_some_and(is_shown) {
             return None;
@@ -351,7 +351,9 @@ impl Progress {
             LogStatus::Behind
         } else if self.contents != Contents::Whole {
             LogStatus::Starting
-        } else if (self.is_late || self.stalled_since.is_some()) && !view.is_standalone() {
+        } else if (self.is_late || self.stalled_since.is_some())
+            && (!view.is_standalone() || self.reserves.has_served)
+        {
             LogStatus::Stalled
         } else {
             LogStatus::Current

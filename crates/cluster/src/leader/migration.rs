@@ -283,7 +283,14 @@ impl MigrationPlan {
             {
                 continue;
             }
-            let batch = Batch { slots: slots.clone(), as_of: map.idx };
+            let mut batch = Batch { slots: slots.clone(), as_of: map.idx };
+            if let Step::Order(_, MigrationStep::Remove { victim }) = *step {
+                let may_leave = |slot: &Slot| !map.has_last_files(map.slot(*slot), victim);
+                batch.slots = slots.iter().filter(may_leave).collect();
+                if batch.slots.is_empty() {
+                    continue;
+                }
+            }
             match step {
                 Step::Reset(to) => self.commands.push(Command::Reset { batch, to: *to, term }),
                 Step::Sync(members) => {

@@ -7,6 +7,7 @@
 //!
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
 //! part of it. Its log shows that it has seen that map, in case it crashes before the release.
+//! One that stops with a snapshot stays a reserve, because that has each slot whole or not at all.
 //!
 //! A restarted node whose disk takes no new log restores its slots all the same. Their former
 //! replicas are then their reserves, and their *sources*: no later log need have any part of them.
@@ -48,6 +49,32 @@ impl Map {
     pub fn needs_files_of(&self, member: Member) -> bool {
         self.reserves().iter().any(|it| it.member == member)
             || self.configs().any(|(config, _)| config.isr.contains(&member))
+    }
+
+    /// Returns whether the live `member` must release the slots of which it is a reserve.
+    #[must_use]
+    pub fn must_release(&self, member: Member) -> bool {
+        self.reserves().iter().any(|it| it.member == member) && !self.is_stopped(member.node)
+    }
+
+    /// Returns the slots of which `member` is a reserve.
+    #[must_use]
+    pub fn reserved_slots(&self, member: Member) -> SlotSet {
+        let own = self.reserves().iter().filter(|it| it.member == member);
+        own.flat_map(|reserve| reserve.slots.iter()).collect()
+    }
+
+    /// Returns whether the planned removal of `member` would leave the slots of `config` with no
+    /// files that have their acknowledged writes.
+    pub(crate) fn has_last_files(&self, config: &SlotConfig, member: Member) -> bool {
+        self.logs_promptly(member)
+            && config.isr.iter().all(|&other| other == member || self.lacks_current_log(other))
+            && !self.keeps_unreplaced(member, config)
+    }
+
+    /// Returns whether the primary of some slot holds back writes, because no replica logs them.
+    pub(super) fn has_unlogged_slots(&self) -> bool {
+        self.configs().any(|(config, _)| config.primary.is_some() && self.is_unlogged(config))
     }
 
     /// Returns whether a lost slot must wait until its reserve has released it, or is dead.

@@ -139,13 +139,6 @@ impl Map {
         config.isr.iter().any(|&member| member != except && self.logs_promptly(member))
     }
 
-    /// Returns whether the slots of `config` would have no current log without `member`.
-    #[must_use]
-    pub fn has_only_current_log(&self, config: &SlotConfig, member: Member) -> bool {
-        self.logs_promptly(member)
-            && config.isr.iter().all(|&other| other == member || self.lacks_current_log(other))
-    }
-
     /// Returns whether a restarted node can load the slots of `config` from a current log, once
     /// they count as lost.
     #[must_use]

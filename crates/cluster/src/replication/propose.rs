@@ -99,8 +99,6 @@ impl Replicas {
             // With fewer data nodes than configured replicas, do not keep a draining node just to
             // reach the replica count.
             && config.isr.len() > replicas.min(map.data_node_count().max(1))
-            // The other logs may lack acknowledged writes.
-            && !map.has_only_current_log(config, victim)
         {
             mark("removal.planned");
             propose(Proposal::Remove { victim });

@@ -148,6 +148,7 @@ impl Map {
         (self.has_version_6() || !self.is_single(namespace) && !self.has_vote(namespace))
             && self.slot(Slot::home_of(namespace)).primary.is_some()
             && self.configs().all(is_stable)
+            && !self.has_unlogged_slots()
     }
 
     pub(super) fn begin_round(
@@ -213,7 +214,9 @@ impl Map {
         else {
             return;
         };
-        if self.is_disturbed(round) && !without(Protocol::FailoverAbortsMove) {
+        // The copy would hold its keys for as long as a primary holds back writes.
+        let is_held_up = round.phase != Phase::Confirm && self.has_unlogged_slots();
+        if is_held_up || self.is_disturbed(round) && !without(Protocol::FailoverAbortsMove) {
             return self.give_up(round.phase_id, &Obstacle::Reconfiguration);
         }
         let primaries = self.configs().filter_map(|(config, _)| config.primary);

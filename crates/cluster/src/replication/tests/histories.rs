@@ -4,12 +4,10 @@
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 
-use super::super::{MigrationStep, Proposal, Release, Ticket};
+use super::super::{Proposal, Release, Ticket};
 use super::stage::{Stage, TERM};
 use crate::map::FIRST_MEMBER;
 use crate::map::command::Command;
-use crate::map::node::NodeState;
-use crate::map::write_logs::{LogChange, LogStatus};
 use crate::replication::message::Body;
 
 const A: Member = FIRST_MEMBER;
@@ -242,26 +240,6 @@ fn unresponsive_transfer_target_does_not_block_writes() {
         assert_eq!(stage.reply(ticket), Some(Release::Done));
         assert_eventually_synced(stage, b);
     }
-}
-
-#[test]
-fn draining_replica_stays_while_only_its_log_is_current() {
-    let (mut stage, b) = (Stage::of(2), member(2));
-    let report = |stage: &mut Stage, by, status| {
-        let change = LogChange::Report { status, synced: 1, wanted: 0 };
-        stage.commit(Command::WriteLog { by, change });
-        stage.deliver_map_to_all();
-    };
-    stage.commit(Command::EnableVersion6);
-    let weight = stage.map().node(b.node).unwrap().announced.weight;
-    stage.commit(Command::SetNode { node: b.node, state: NodeState::Leaving, weight });
-    report(&mut stage, b, LogStatus::Current);
-    report(&mut stage, A, LogStatus::Stalled);
-    stage.request_step(A, MigrationStep::Remove { victim: b });
-    assert_eq!(stage.propose_deferring_additions(A), []);
-
-    report(&mut stage, A, LogStatus::Current);
-    assert_eq!(stage.propose_deferring_additions(A), [Proposal::Remove { victim: b }]);
 }
 
 #[test]

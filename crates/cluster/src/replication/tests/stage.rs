@@ -372,12 +372,10 @@ impl Stage {
 
     /// Requests that the primary `of` hand the slot over to `to`.
     pub(super) fn request_hand_over(&mut self, of: Member, to: Member) {
-        self.request_step(of, MigrationStep::HandOver { to });
-    }
-
-    pub(super) fn request_step(&mut self, of: Member, step: MigrationStep) {
         let ver = self.map().slot(slot()).ver;
-        self.step_node(of, |node, _| node.replicas.request_migration_step(slot(), ver, step));
+        self.step_node(of, |node, _| {
+            node.replicas.request_migration_step(slot(), ver, MigrationStep::HandOver { to });
+        });
     }
 
     /// Requests a hot-key lease from `by`.

@@ -145,7 +145,7 @@ fn rule_body(rule: &Rule, record: &Colocation, sizes: &BTreeMap<Rule, Size>) -> 
 fn describe(obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::Reconfiguration => {
-            "slots have changed their replicas: the move continues once they are stable".into()
+            "slots have changed their replicas, or have no working write log: the move continues once they are stable".into()
         }
         Obstacle::Timeout => {
             "a node is slow, or a client is flushing or has stalled within a request: check `ringhold status` and CLIENT LIST".into()

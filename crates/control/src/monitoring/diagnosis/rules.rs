@@ -434,7 +434,7 @@ pub(super) const RULES: &[Rule] = &[
         code: "write-log-stalled",
         status: Status::Warning,
         alert: Some(("WriteLogStalled", 5)),
-        meaning: "The disk of a write log is full or slow, so its slots have one log fewer.",
+        meaning: "The disk of a write log is full or slow, so its slots have one log fewer, and a drain may wait for it.",
         detect: |it| {
             let nodes = it.nodes_with(|it| it.storage.is_log_stalled && !it.storage.is_log_failing);
             nodes_are(&nodes, "behind with the write log")

@@ -4,6 +4,7 @@ use ringhold_types::id::NamespaceId;
 
 use super::*;
 use crate::map::colocation::{ColocationChange, Obstacle, Phase, Preferences, Rule};
+use crate::map::write_logs::{LogChange, LogStatus};
 
 impl Log {
     fn moving() -> Self {
@@ -58,6 +59,24 @@ fn each_phase_needs_its_own_vote_of_every_member() {
         log.colocate(ColocationChange::Swept { phase_id, slots: Slot::all().take(1).collect() }),
         None
     );
+}
+
+#[test]
+fn no_round_holds_keys_while_a_slot_has_no_current_log() {
+    let mut log = Log::moving();
+    let report = |status| Command::WriteLog {
+        by: member(1),
+        change: LogChange::Report { status, synced: 1, wanted: 0 },
+    };
+    log.apply(Command::EnableVersion6);
+    log.apply(report(LogStatus::Stalled));
+    let swept = ColocationChange::Swept { phase_id: log.phase_id(), slots: Slot::all().collect() };
+    assert_eq!(log.colocate(swept), None);
+    assert_eq!(log.map.switch_count(NamespaceId::DEFAULT), 0);
+    assert!(!log.map.may_move_keys(NamespaceId::DEFAULT));
+
+    log.apply(report(LogStatus::Current));
+    assert!(log.map.may_move_keys(NamespaceId::DEFAULT));
 }
 
 #[test]

@@ -120,3 +120,23 @@ fn reserve_stops_the_writes_before_the_shards_get_its_map() {
     node.write_log.review(&before, node.budget.limit(), now.instant);
     assert_eq!(pair.brake(), Brake::Wait, "the writer's thread may still have the earlier view");
 }
+
+#[test]
+fn snapshot_of_a_reserve_restores_no_entry_that_may_have_changed_since() {
+    let mut old = World::resp();
+    old.replies("SET kept 1; SET page old EX 100");
+    let file = old.save();
+    let Pair { mut map, backup, .. } = Pair::new();
+    let saved = view_of(&map).me;
+    for (by, status) in [(saved, LogStatus::Current), (backup, LogStatus::Behind)] {
+        let change = LogChange::Report { status, synced: 9, wanted: 0 };
+        commit(&mut map, Command::WriteLog { by, change });
+    }
+    let batch = Batch { slots: map.slots().collect(), as_of: map.idx };
+    commit(&mut map, Command::TakeOver { batch, by: backup });
+
+    let mut new = World::resp();
+    let request = LoadRequest { saved, slots: map.slots().collect(), purpose: Purpose::Restore };
+    new.load(&file, &request, &map).unwrap();
+    assert_eq!(new.replies("EXISTS kept; EXISTS page"), ":1\r\n:0\r\n");
+}
