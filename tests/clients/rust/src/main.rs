@@ -38,7 +38,7 @@ fn redis_rs(port: u16) -> Result<(), Failure> {
             pipe.set("rs:b", old + 1).ignore().get("rs:b").query(connection)
         })?;
         assert_eq!(raced, (43,));
-        let mut keys: Vec<String> = connection.scan_match::<_, String>("rs:*")?.collect();
+        let mut keys: Vec<String> = connection.scan_match("rs:*")?.collect::<Result<_, _>>()?;
         keys.sort();
         keys.dedup();
         assert_eq!(keys, ["rs:a", "rs:b", "rs:c"]);

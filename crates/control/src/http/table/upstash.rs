@@ -53,7 +53,7 @@ pub(super) const ROUTES: &[Route] = &[
         ..SEVERAL
     },
     IN_PATH,
-    Route { method: "put", responses: &[], ..IN_PATH },
+    Route { method: "put", id: "upstashPut", ..IN_PATH },
     Route {
         method: "get",
         id: "upstashRead",
