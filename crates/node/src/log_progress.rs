@@ -9,7 +9,7 @@ mod cover;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cover::{Cover, Lease, Reserves};
+use cover::{Cover, Lease, has_reserve};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
@@ -91,8 +91,8 @@ pub(crate) struct Progress {
     pub(crate) error: Option<String>,
     /// The newest map that a shard may have applied.
     pub(crate) map_idx: MapIdx,
-    /// Those of that map.
-    reserves: Reserves,
+    /// Whether a slot that this member serves has a reserve in that map.
+    has_reserve: bool,
     /// Present while other logs stand in for this one.
     lease: Option<Lease>,
     stalled_since: Option<Instant>,
@@ -197,11 +197,12 @@ impl LogProgress {
     pub(crate) fn announce(&self, view: &View) {
         let progress = &mut *self.lock();
         progress.map_idx = view.map.idx;
-        progress.reserves = Reserves::of(view);
-        if progress.reserves.has_source {
-            self.state.holds_every_write.store(true, Relaxed);
+        progress.has_reserve = has_reserve(view);
+        if !progress.has_reserve {
+            return;
         }
-        if progress.reserves.has_served && self.state.brake() != Brake::Refuse {
+        self.state.holds_every_write.store(true, Relaxed);
+        if self.state.brake() != Brake::Refuse {
             self.state.set_limits(self.state.backlog_len_max(), Brake::Wait);
         }
     }
@@ -248,11 +249,11 @@ impl LogProgress {
         }
         progress.is_left_behind |= cover.has_any && (progress.is_stall_long || progress.is_lossy());
         let is_leased = progress.renew_lease(cover, &view.map, &self.state, now);
-        let brake = if is_leased && is_marked && !progress.reserves.has_served {
+        let brake = if is_leased && is_marked && !progress.has_reserve {
             Brake::Off
         } else if has_failed && !cover.has_all {
             Brake::Refuse
-        } else if is_stuck || is_late || progress.is_lossy() || progress.reserves.has_served {
+        } else if is_stuck || is_late || progress.is_lossy() || progress.has_reserve {
             Brake::Wait
         } else if is_unconfirmed && !without(Rule::LogConfirmationWait) {
             mark("log.confirmation-wait");
@@ -261,7 +262,7 @@ impl LogProgress {
             Brake::OnBacklog
         };
         let is_unfit = progress.lacks_loads && progress.is_lossy();
-        self.state.holds_every_write.store(is_unfit || progress.reserves.has_source, Relaxed);
+        self.state.holds_every_write.store(is_unfit || progress.has_reserve, Relaxed);
         progress.count_pauses(self.state.brake(), brake, now);
         self.state.set_limits(backlog_len_max, brake);
 
@@ -352,7 +353,7 @@ impl Progress {
         } else if self.contents != Contents::Whole {
             LogStatus::Starting
         } else if (self.is_late || self.stalled_since.is_some())
-            && (!view.is_standalone() || self.reserves.has_served)
+            && (!view.is_standalone() || self.has_reserve)
         {
             LogStatus::Stalled
         } else {

@@ -373,6 +373,7 @@ fn node_with_the_only_current_log_leaves_only_with_a_snapshot() {
         fixture.settle(&all);
         assert_eq!(fixture.map.holds_no_slots(leaving), is_stop);
         assert!(fixture.map.needs_files_of(leaving) && !fixture.map.must_release(leaving));
+        assert!(!fixture.map.may_have_dropped(leaving, Slot::MIN, fixture.map.idx));
 
         fixture.apply(report(staying, LogStatus::Current));
         fixture.settle(&all);

@@ -406,6 +406,7 @@ impl Map {
         before.iter().for_each(|before| self.settle_reserves(before));
         self.settle_claims();
         self.settle_retentions();
+        self.settle_stopping_reserves();
         self.settle_marks();
         self.settle_write_logs();
         self.settle_restore();

@@ -7,7 +7,7 @@
 //!
 //! A member that learns of its removal releases the slot, because a transfer may then replace any
 //! part of it. Its log shows that it has seen that map, in case it crashes before the release.
-//! One that stops with a snapshot stays a reserve, because that has each slot whole or not at all.
+//! One that stops with a snapshot keeps the slot unchanged, and so stays its reserve.
 //!
 //! A restarted node whose disk takes no new log restores its slots all the same. Their former
 //! replicas are then their reserves, and their *sources*: no later log need have any part of them.
@@ -20,7 +20,7 @@ use ringhold_types::slot::Slot;
 use super::slot_set::SlotSet;
 use super::write_logs::LogStatus;
 use super::{Map, SlotConfig};
-use crate::codec::encoded_struct;
+use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
@@ -31,11 +31,21 @@ pub struct Reserve {
     /// The first map in which it is out of sync.
     pub since: MapIdx,
     pub slots: SlotSet,
-    /// Whether the slots were restored from its files, and no new log has taken them. They then
-    /// accept no write at all.
-    pub is_source: bool,
+    pub cause: Cause,
 }
-encoded_struct!(Reserve { member, since, slots, is_source });
+encoded_struct!(Reserve { member, since, slots, cause });
+
+/// Why a reserve has left the in-sync sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// It was removed, and may change or drop the slots once it knows.
+    Removal,
+    /// It stops, and retains the slots for its snapshot.
+    Stop,
+    /// The slots were restored, and no new log has taken them. It is their source.
+    Restore,
+}
+encoded_enum!(Cause, "cause of a reserve" { 1 => Removal, 2 => Stop, 3 => Restore });
 
 impl Map {
     /// Returns the members whose logs stand in for those of the in-sync members.
@@ -51,17 +61,20 @@ impl Map {
             || self.configs().any(|(config, _)| config.isr.contains(&member))
     }
 
-    /// Returns whether the live `member` must release the slots of which it is a reserve.
+    /// Returns whether the live `member` must release slots of which it is a reserve.
     #[must_use]
     pub fn must_release(&self, member: Member) -> bool {
-        self.reserves().iter().any(|it| it.member == member) && !self.is_stopped(member.node)
+        self.reserves().iter().any(|it| it.member == member && it.cause == Cause::Removal)
     }
 
-    /// Returns the slots of which `member` is a reserve.
+    /// Returns whether a log of `member` that has seen map `idx` may lack a part of `slot`.
     #[must_use]
-    pub fn reserved_slots(&self, member: Member) -> SlotSet {
-        let own = self.reserves().iter().filter(|it| it.member == member);
-        own.flat_map(|reserve| reserve.slots.iter()).collect()
+    pub fn may_have_dropped(&self, member: Member, slot: Slot, idx: MapIdx) -> bool {
+        self.reserves().iter().any(|it| {
+            (it.member, it.cause) == (member, Cause::Removal)
+                && it.since <= idx
+                && it.slots.contains(slot)
+        })
     }
 
     /// Returns whether the planned removal of `member` would leave the slots of `config` with no
@@ -98,9 +111,7 @@ impl Map {
         let mut sources = BTreeMap::<Member, SlotSet>::new();
         for slot in restored.iter() {
             for &member in &before.slot(slot).isr {
-                let may_have_dropped =
-                    |it: &Reserve| it.member == member && !it.is_source && it.slots.contains(slot);
-                if member == saved || !before.reserves().iter().any(may_have_dropped) {
+                if member == saved || !before.may_have_dropped(member, slot, before.idx) {
                     sources.entry(member).or_default().insert(slot);
                 }
             }
@@ -113,7 +124,7 @@ impl Map {
         }
         for (member, slots) in sources {
             mark("log.source");
-            reserves.push(Reserve { member, since, slots, is_source: true });
+            reserves.push(Reserve { member, since, slots, cause: Cause::Restore });
         }
     }
 
@@ -149,6 +160,24 @@ impl Map {
         }
     }
 
+    /// Notes which live reserves keep their slots for a snapshot. It must follow the retentions in
+    /// the same map, because a member drops a slot as soon as it no longer retains it.
+    pub(super) fn settle_stopping_reserves(&mut self) {
+        for idx in 0..self.reserves().len() {
+            let Reserve { member, since, ref slots, cause } = self.reserves()[idx];
+            let is_kept = (cause == Cause::Stop || since == self.idx)
+                && self.is_stopped(member.node)
+                && slots.iter().all(|slot| self.retains(member.node, slot));
+            let new = if is_kept { Cause::Stop } else { Cause::Removal };
+            if new != cause
+                && self.is_alive(member)
+                && let Some(state) = self.version_6_mut()
+            {
+                state.write_logs.reserves[idx].cause = new;
+            }
+        }
+    }
+
     fn new_reserves(&self, before: &Self) -> impl Iterator<Item = Reserve> + use<> {
         let mut left = BTreeMap::<Member, SlotSet>::new();
         for slot in self.changed_since(before) {
@@ -167,13 +196,14 @@ impl Map {
             member,
             since,
             slots,
-            is_source: false,
+            cause: Cause::Removal,
         })
     }
 
     /// Empties the in-sync sets of the lost slots whose sources are about to be recalled.
     fn make_way_for_sources(&mut self, reserves: &[Reserve]) {
-        for Reserve { member, slots, .. } in reserves.iter().filter(|it| it.is_source) {
+        for Reserve { member, slots, .. } in reserves.iter().filter(|it| it.cause == Cause::Restore)
+        {
             self.change_slots(&self.awaiting(*member, slots), self.idx, |config, _| {
                 config.isr.clear();
                 true

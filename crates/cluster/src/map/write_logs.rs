@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use ringhold_types::id::{MapIdx, Member};
 
-use super::reserves::Reserve;
+use super::reserves::{Cause, Reserve};
 use super::{Map, SlotConfig};
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::testing::mutants::{Rule, without};
@@ -232,7 +232,8 @@ impl Map {
             }
             LogChange::Defer { .. } => {}
             LogChange::Release { as_of } => {
-                logs.reserves.retain(|it| it.member != by || it.since > as_of);
+                logs.reserves
+                    .retain(|it| it.member != by || it.since > as_of || it.cause == Cause::Stop);
             }
         }
     }

@@ -43,28 +43,12 @@ impl Cover {
     }
 }
 
-/// The [reserves](ringhold_cluster::map::reserves) to which a crash would return this member's
-/// slots, however late it came.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reserves {
-    /// Whether a slot that it serves has one.
-    pub(super) has_served: bool,
-    /// Whether a slot that it holds has a source. Those files may have entries that are not
-    /// logged, so the old value of any key could return.
-    pub(super) has_source: bool,
-}
-
-impl Reserves {
-    pub(super) fn of(View { map, me, .. }: &View) -> Self {
-        let mut reserves = Self::default();
-        for reserve in map.reserves() {
-            for config in reserve.slots.iter().map(|slot| map.slot(slot)) {
-                reserves.has_served |= config.primary == Some(*me);
-                reserves.has_source |= reserve.is_source && config.isr.contains(me);
-            }
-        }
-        reserves
-    }
+/// Returns whether a crash, however late, would return a slot that this member serves to the files
+/// of a [reserve](ringhold_cluster::map::reserves). Those may have entries that are not logged, so
+/// the old value of any key could return.
+pub(super) fn has_reserve(View { map, me, .. }: &View) -> bool {
+    let mut slots = map.reserves().iter().flat_map(|reserve| reserve.slots.iter());
+    slots.any(|slot| map.slot(slot).primary == Some(*me))
 }
 
 /// The changes of this member that the other logs are not known to have.

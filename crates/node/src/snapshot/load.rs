@@ -12,7 +12,7 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::intents::Transition;
 use ringhold_shard::locks::Shards;
 use ringhold_shard::{Key, SavedSlot};
-use ringhold_store::entry::{Decision, Eviction, UpdateError};
+use ringhold_store::entry::{Decision, UpdateError};
 use ringhold_store::shard::Shard;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
@@ -21,7 +21,7 @@ use ringhold_types::time::Now;
 use super::file::{Block, FileReader, ReadError, SavedTransition};
 use super::import::{Import, Tally, saved_clock_ms};
 use super::page::{Contents, Page, Part, Record};
-use crate::state::{BatchContext, NodeState};
+use crate::state::NodeState;
 
 /// Number of entries between two hints about the size of a table.
 const HINT_INTERVAL: usize = 32;
@@ -88,8 +88,6 @@ pub struct Load<R> {
     file: FileReader<R>,
     purpose: Purpose,
     slots: SlotSet,
-    /// The slots that are restored from a reserve. Their evictable entries may have changed since.
-    outdated: SlotSet,
     pub counts: LoadCounts,
     /// See [`super::file::Origin::spanned`].
     pub spanned: Vec<NamespaceId>,
@@ -136,15 +134,10 @@ impl<R: Read> Load<R> {
                 }
         };
         let slots = origin.slots.into_iter().filter(begin).map(|it| it.slot).collect();
-        let outdated = match request.purpose {
-            Purpose::Restore => map.reserved_slots(request.saved),
-            Purpose::Resync => SlotSet::default(),
-        };
         Ok(Self {
             file,
             purpose: request.purpose,
             slots,
-            outdated,
             counts: LoadCounts::default(),
             spanned: origin.spanned,
         })
@@ -180,12 +173,7 @@ impl<R: Read> Load<R> {
                 return Ok(Some(self.slots.iter().filter(complete).collect()));
             }
             Some(Block::Page(page)) if self.slots.contains(page.header.slot) => {
-                let mut unwanted = Eviction::Off;
-                if self.outdated.contains(page.header.slot) {
-                    unwanted = eviction_of(page.header.namespace, node);
-                }
-                let ctx = BatchContext { shards, node, now };
-                load_page(&page, self.purpose, unwanted, ctx, &mut self.counts)?;
+                load_page(&page, self.purpose, shards, node, now, &mut self.counts)?;
             }
             Some(Block::Transition(it))
                 if self.purpose == Purpose::Restore && self.slots.contains(it.slot) =>
@@ -224,25 +212,19 @@ pub(crate) fn load_transition(saved: SavedTransition, shards: &Shards, node: &No
     shards.write(shards.shard_of(slot)).load_transition(slot, transition, now);
 }
 
-fn eviction_of(namespace: NamespaceId, node: &NodeState) -> Eviction {
-    let all = node.namespaces.all();
-    all.iter().find(|it| it.id == namespace).map_or(Eviction::All, |it| it.eviction())
-}
-
-/// Loads the entries of `page`, except those to which `unwanted` applies.
 fn load_page(
     page: &Page<'_>,
     purpose: Purpose,
-    unwanted: Eviction,
-    BatchContext { shards, node, now }: BatchContext<'_>,
+    shards: &Shards,
+    node: &NodeState,
+    now: Now,
     counts: &mut LoadCounts,
 ) -> Result<(), LoadError> {
     let (namespace, mut slot) = (page.header.namespace, page.header.slot);
     if node.namespaces.is_deleted(namespace) {
         return Ok(());
     }
-    let mut shard = shards.write(shards.shard_of(slot));
-    let mut eviction = None;
+    let (mut shard, mut settings) = (shards.write(shards.shard_of(slot)), None);
     let mut import = match purpose {
         Purpose::Restore => Import::new(&page.header, now.unix(), node, now)
             .at_time(shard.before_intents(slot, now)),
@@ -264,7 +246,7 @@ fn load_page(
             is_loading = shard.is_loading(slot);
         }
         counts.is_dropping &= record.part != Part::First;
-        if counts.is_dropping || !is_loading || unwanted.applies_to(record.deadlines.lifetime()) {
+        if counts.is_dropping || !is_loading {
             continue;
         }
         if slot != page.header.slot {
@@ -278,8 +260,12 @@ fn load_page(
             import.apply(shard, key, &record)
         });
         if let Err(cause) = written {
-            let eviction = eviction.get_or_insert_with(|| eviction_of(namespace, node));
-            if purpose == Purpose::Resync || !eviction.applies_to(record.deadlines.lifetime()) {
+            let all = settings.get_or_insert_with(|| node.namespaces.all());
+            if purpose == Purpose::Resync
+                || all.iter().any(|it| {
+                    it.id == namespace && !it.eviction().applies_to(record.deadlines.lifetime())
+                })
+            {
                 return Err(LoadError::NoMemory {
                     namespace: node.namespaces.name_of(namespace),
                     cause,

@@ -11,14 +11,18 @@
 //! The caller polls again after a failed load of the [last snapshot](is_last_snapshot) only once an
 //! operator has removed the file.
 
+use std::collections::BTreeMap;
+
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::{Batch, Command};
+use ringhold_cluster::map::reserves::Cause;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::snapshots::SnapshotChange;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::write_logs::{Finding, LogChange};
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
 
 use super::load::{LoadRequest, Purpose};
 use crate::state::NodeState;
@@ -47,12 +51,29 @@ pub fn is_last_snapshot(map: &Map, request: &LoadRequest) -> bool {
         && request.slots.iter().any(|slot| !map.slot(slot).isr.iter().any(may_have_saved))
 }
 
+/// The loads from the files of one predecessor.
+#[derive(Debug, Default)]
+struct Attempts {
+    tried: SlotSet,
+    /// Those of them whose entries are in memory.
+    loaded: SlotSet,
+}
+
+impl Attempts {
+    fn forget(&mut self, slot: Slot) {
+        self.tried.remove(slot);
+        self.loaded.remove(slot);
+    }
+}
+
 /// The progress of one process.
 #[derive(Debug)]
 pub struct WarmRestart {
     is_saving: bool,
-    tried: SlotSet,
-    loaded: SlotSet,
+    /// Several predecessors may have files of a slot, if some of them are reserves.
+    attempts: BTreeMap<Member, Attempts>,
+    /// The predecessor whose lost slots are being loaded.
+    restoring: Option<Member>,
     /// The last map that has been polled.
     polled_at: MapIdx,
     /// The predecessor whose files must wait for those of other nodes, and why.
@@ -68,8 +89,8 @@ impl WarmRestart {
     pub fn new(is_saving: bool) -> Self {
         Self {
             is_saving,
-            tried: SlotSet::default(),
-            loaded: SlotSet::default(),
+            attempts: BTreeMap::new(),
+            restoring: None,
             polled_at: MapIdx::default(),
             deferred: None,
             written_ms: 0,
@@ -77,9 +98,11 @@ impl WarmRestart {
         }
     }
 
-    /// Records the result of a load.
+    /// Records the result of the last load.
     pub fn loaded(&mut self, slots: &SlotSet, node: &NodeState) {
-        self.loaded.extend(slots);
+        if let Some(saved) = self.restoring.take() {
+            self.attempts.entry(saved).or_default().loaded.extend(slots);
+        }
         node.write_log.request_base();
     }
 
@@ -91,7 +114,8 @@ impl WarmRestart {
             return false;
         }
         self.deferred = Some((request.saved, finding));
-        self.tried = self.tried.iter().filter(|slot| !request.slots.contains(*slot)).collect();
+        let tried = &mut self.attempts.entry(request.saved).or_default().tried;
+        request.slots.iter().for_each(|slot| tried.remove(slot));
         true
     }
 
@@ -144,7 +168,8 @@ impl WarmRestart {
             return self.poll_retained(map, *me, clock);
         };
         let due = map.slots_where(|config| map.next_snapshot_of(config) == Some(saved));
-        let loaded: SlotSet = due.iter().filter(|slot| self.loaded.contains(*slot)).collect();
+        let attempts = self.attempts.entry(saved).or_default();
+        let loaded: SlotSet = due.iter().filter(|slot| attempts.loaded.contains(*slot)).collect();
         if !loaded.is_empty() {
             if !node.write_log.may_restore(view) {
                 return RestartStep::Wait;
@@ -154,7 +179,7 @@ impl WarmRestart {
                 saved,
             });
         }
-        let slots: SlotSet = due.iter().filter(|slot| !self.tried.contains(*slot)).collect();
+        let slots: SlotSet = due.iter().filter(|slot| !attempts.tried.contains(*slot)).collect();
         if slots.is_empty() {
             return propose(SnapshotChange::Forfeit {
                 batch: Batch { slots: due, as_of: map.idx },
@@ -164,17 +189,26 @@ impl WarmRestart {
         if !clock.is_confirmed() {
             return RestartStep::Wait;
         }
-        self.tried.extend(&slots);
+        attempts.tried.extend(&slots);
+        self.restoring = Some(saved);
+        // This load replaces the entries of an earlier one, whose turn may come again.
+        for attempts in self.attempts.values_mut() {
+            for slot in slots.iter() {
+                if attempts.loaded.contains(slot) {
+                    attempts.forget(slot);
+                }
+            }
+        }
         RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Restore }))
     }
 
     /// Lets a slot be loaded again if it has been restored with a reserve, and is lost once more.
     fn forget_restored(&mut self, map: &Map) {
         let polled_at = std::mem::replace(&mut self.polled_at, map.idx);
-        let new = map.reserves().iter().filter(|it| it.is_source && it.since > polled_at);
+        let new =
+            map.reserves().iter().filter(|it| it.cause == Cause::Restore && it.since > polled_at);
         for slot in new.flat_map(|reserve| reserve.slots.iter()) {
-            self.tried.remove(slot);
-            self.loaded.remove(slot);
+            self.attempts.values_mut().for_each(|attempts| attempts.forget(slot));
         }
     }
 
@@ -186,6 +220,7 @@ impl WarmRestart {
         if std::mem::replace(&mut self.has_tried_retained, true) {
             return RestartStep::Propose(Command::AdoptRetained { by: me });
         }
+        self.restoring = None;
         let (saved, slots) = (retention.holder, retention.slots.clone());
         RestartStep::Load(Box::new(LoadRequest { saved, slots, purpose: Purpose::Resync }))
     }

@@ -8,7 +8,6 @@ use std::io::{Read, Take};
 
 use ringhold_cluster::codec::{Malformed, Reader};
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::reserves::Reserve;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::replication::ApplyError;
 use ringhold_shard::effect::Effect;
@@ -108,11 +107,8 @@ impl<R: Read> Replay<R> {
         let begin = |slot: &Slot| {
             let generation = map.slot(*slot).generation;
             let saved = SavedSlot { slot: *slot, generation, version: mark.clock_us };
-            let has_dropped = |it: &Reserve| {
-                it.member == request.saved && it.since <= mark.map_idx && it.slots.contains(*slot)
-            };
             generations.slots.get(&generation).is_some_and(|slots| slots.contains(*slot))
-                && !map.reserves().iter().any(has_dropped)
+                && !map.may_have_dropped(request.saved, *slot, mark.map_idx)
                 && shards.write(shards.shard_of(*slot)).begin_load(saved, request.saved)
         };
         let slots = request.slots.iter().filter(begin).collect();

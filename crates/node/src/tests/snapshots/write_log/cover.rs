@@ -116,27 +116,49 @@ fn reserve_stops_the_writes_before_the_shards_get_its_map() {
     let World { node, now, .. } = &pair.log.world;
     node.write_log.announce(&view_of(&pair.map));
     assert_eq!(pair.brake(), Brake::Wait);
+    assert!(node.write_log.state.holds_every_write.load(Relaxed), "it may leave a snapshot");
 
     node.write_log.review(&before, node.budget.limit(), now.instant);
     assert_eq!(pair.brake(), Brake::Wait, "the writer's thread may still have the earlier view");
 }
 
 #[test]
-fn snapshot_of_a_reserve_restores_no_entry_that_may_have_changed_since() {
-    let mut old = World::resp();
-    old.replies("SET kept 1; SET page old EX 100");
-    let file = old.save();
-    let Pair { mut map, backup, .. } = Pair::new();
-    let saved = view_of(&map).me;
-    for (by, status) in [(saved, LogStatus::Current), (backup, LogStatus::Behind)] {
+fn files_of_an_older_process_are_tried_when_a_later_one_has_left_none() {
+    let Pair { mut map, backup: first, .. } = Pair::new();
+    let (by, name) = (view_of(&map).me, NodeName::new("b").unwrap());
+    let batch = |map: &Map| Batch { slots: map.slots().collect(), as_of: map.idx };
+    let report = |by, status| {
         let change = LogChange::Report { status, synced: 9, wanted: 0 };
-        commit(&mut map, Command::WriteLog { by, change });
-    }
-    let batch = Batch { slots: map.slots().collect(), as_of: map.idx };
-    commit(&mut map, Command::TakeOver { batch, by: backup });
+        Command::WriteLog { by, change }
+    };
+    let restart = |map: &mut Map, after: Member| {
+        let mut announced = Box::new(Registration::of(map.idx.0.into(), 1, "b"));
+        announced.versions.max = 6;
+        commit(map, Command::Register { name: name.clone(), after: after.incarnation, announced });
+        map.members().last().unwrap()
+    };
+    commit(&mut map, report(by, LogStatus::Behind));
+    let second = restart(&mut map, first);
+    let removal =
+        Command::RemoveReplica { batch: batch(&map), by, victim: first, is_planned: false };
+    commit(&mut map, removal);
+    commit(&mut map, report(second, LogStatus::Behind));
+    let sync = Command::SetTransferTargets { batch: batch(&map), members: vec![second], term: 1 };
+    commit(&mut map, sync);
+    let add = Command::AddReplica { batch: batch(&map), by, target: second, transfer_id: map.idx };
+    commit(&mut map, add);
+    commit(&mut map, Command::DeclareDead { member: by, term: None });
+    restart(&mut map, second);
 
-    let mut new = World::resp();
-    let request = LoadRequest { saved, slots: map.slots().collect(), purpose: Purpose::Restore };
-    new.load(&file, &request, &map).unwrap();
-    assert_eq!(new.replies("EXISTS kept; EXISTS page"), ":1\r\n:0\r\n");
+    let node = World::resp().node;
+    let mut warm_restart = WarmRestart::new(true);
+    let mut tried = Vec::new();
+    loop {
+        match warm_restart.poll(&view_of(&map), &node) {
+            RestartStep::Propose(command) => commit(&mut map, command),
+            RestartStep::Load(request) => tried.push(request.saved),
+            RestartStep::Wait | RestartStep::Done => break,
+        }
+    }
+    assert_eq!(tried, [second, first]);
 }
