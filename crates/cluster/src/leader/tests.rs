@@ -5,6 +5,7 @@ mod load;
 mod restart;
 mod returns;
 mod room;
+mod write_logs;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,6 @@ use crate::map::command::{Batch, Command};
 use crate::map::node::{NodeName, NodeState, Registration};
 use crate::map::slot_set::SlotSet;
 use crate::map::snapshots::SnapshotChange;
-use crate::map::stops::StopScope;
 use crate::map::write_logs::{LogChange, LogStatus};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::MigrationStep;
@@ -348,37 +348,6 @@ fn joining_nodes_get_a_share_and_draining_nodes_lose_all_slots() {
         (fixture.replica_count(FIRST_MEMBER), fixture.replica_count(member(2))),
         (0, 16_384)
     );
-}
-
-#[test]
-fn node_with_the_only_current_log_leaves_only_with_a_snapshot() {
-    for is_stop in [false, true] {
-        let mut fixture = Fixture::of(2);
-        let all @ [leaving, staying] = [FIRST_MEMBER, member(2)];
-        let report = |by, status| {
-            let change = LogChange::Report { status, synced: 1, wanted: 0 };
-            Command::WriteLog { by, change }
-        };
-        fixture.settle(&all);
-        fixture.apply(Command::EnableVersion6);
-        let change = SnapshotChange::Set { is_saving: true };
-        fixture.apply(Command::Snapshot { by: leaving, change });
-        fixture.apply(report(leaving, LogStatus::Current));
-        fixture.apply(report(staying, LogStatus::Stalled));
-        fixture.apply(if is_stop {
-            Command::Stop { by: leaving, scope: StopScope::Member }
-        } else {
-            Command::SetNode { node: leaving.node, state: NodeState::Leaving, weight: Weight::ONE }
-        });
-        fixture.settle(&all);
-        assert_eq!(fixture.map.holds_no_slots(leaving), is_stop);
-        assert!(fixture.map.needs_files_of(leaving) && !fixture.map.must_release(leaving));
-        assert!(!fixture.map.may_have_dropped(leaving, Slot::MIN, fixture.map.idx));
-
-        fixture.apply(report(staying, LogStatus::Current));
-        fixture.settle(&all);
-        assert!(!fixture.map.needs_files_of(leaving));
-    }
 }
 
 #[test]
