@@ -85,8 +85,10 @@ def cluster(exe: str, node_count: int) -> Iterator[list[AppNode]]:
 class Relay:
     """Passes traffic to a node and records its error replies, which many libraries swallow."""
 
-    def __init__(self, node: Node, listener: str, before_request: Callable[[], None]) -> None:
+    def __init__(self, node: Node, listener: str, before_request: Callable[[range], None]) -> None:
+        """`before_request` gets the position of each read among all bytes of the requests."""
         self.errors: list[str] = []
+        self.request_len = 0
         self.before_request = before_request
         self.lock = threading.Lock()
         self.listener = socket.create_server((HOST, 0))
@@ -103,9 +105,10 @@ class Relay:
                 ):
                     threading.Thread(target=copy, args=args, daemon=True).start()
 
-    def on_request(self, _data: bytes) -> None:
+    def on_request(self, data: bytes) -> None:
         with self.lock:
-            self.before_request()
+            self.before_request(range(self.request_len, self.request_len + len(data)))
+            self.request_len += len(data)
 
     def on_reply(self, data: bytes) -> None:
         self.errors += ["".join(groups) for groups in ERROR.findall(data.decode("latin1"))]

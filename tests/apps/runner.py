@@ -38,7 +38,7 @@ SUSPENSION_SECONDS = 0.05
 EXPECTED_ERRORS = "^NOSCRIPT|MAINT_NOTIFICATIONS"
 
 
-def run(name: str, node: AppNode, before_request: Callable[[], None] = lambda: None) -> str:
+def run(name: str, node: AppNode, before_request: Callable[[range], None] = lambda _: None) -> str:
     """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
     node.send('CONFIG SET notify-keyspace-events ""')
@@ -63,18 +63,20 @@ def run(name: str, node: AppNode, before_request: Callable[[], None] = lambda: N
 
 def run_with_kill(name: str, nodes: list[AppNode]) -> str:
     """Runs a scenario once to find the node with most of its keys, and again to kill that node."""
-    samples: list[dict[AppNode, int]] = []
-    if problem := run(
-        name, nodes[0], lambda: samples.append({it: it.key_count() for it in nodes})
-    ):
+    # The keys are positions in bytes, because the number of reads differs between runs.
+    samples: dict[int, dict[AppNode, int]] = {}
+
+    def take_sample(read: range) -> None:
+        samples[read.start] = {node: node.key_count() for node in nodes}
+
+    if problem := run(name, nodes[0], take_sample):
         return problem
-    entry, _, victim = sorted(nodes, key=lambda node: sum(sample[node] for sample in samples))
-    with_keys = [idx for idx, sample in enumerate(samples) if sample[victim]]
-    countdown = itertools.count(with_keys[len(with_keys) // 2], -1)
+    entry, _, victim = sorted(nodes, key=lambda node: sum(it[node] for it in samples.values()))
+    with_keys = [position for position, sample in samples.items() if sample[victim]]
     killer = threading.Timer(SUSPENSION_SECONDS, victim.kill)
 
-    def kill_midway() -> None:
-        if next(countdown) == 0:
+    def kill_midway(read: range) -> None:
+        if with_keys[len(with_keys) // 2] in read:
             victim.process.send_signal(signal.SIGSTOP)
             killer.start()
 
