@@ -45,8 +45,7 @@ def trial(exe: str, fault: str) -> dict[str, Counter[str]]:
             app.drain()
             if errors := dict(app.balancer.errors):
                 print(f"{fault}, {layout}: error replies: {errors}", file=sys.stderr)
-        # The nodes have no snapshots, and the `single` database does not evict.
-        wait_until("health reports no fault", lambda: cluster.problems() == ["no-snapshots"])
+        wait_until("health reports no fault", lambda: not cluster.problems())
         return {layout: app.count() for layout, app in apps.items()}
 
 
