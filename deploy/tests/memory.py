@@ -237,6 +237,7 @@ class Node:
         state = json.loads(run("docker", "inspect", "--format={{json .State}}", self.name))
         assert state["Running"] and not state["OOMKilled"], f"{self.name}: {state}"
         status = Path(f"/proc/{state['Pid']}/status").read_text()
+        assert "VmHWM:" in status, f"{self.name} is exiting"
         self.peak_len = max(self.peak_len, int(status.split("VmHWM:")[1].split()[0]) * 1024)
 
     def get(self, path):
@@ -330,6 +331,7 @@ def main():
         except AssertionError:
             for node in nodes:
                 subprocess.run(["docker", "logs", "--tail=20", node.name], check=False)
+                subprocess.run(["docker", "inspect", "--format={{json .State}}", node.name], check=False)
             raise
         finally:
             is_done.set()
