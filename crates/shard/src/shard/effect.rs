@@ -56,7 +56,6 @@ pub use patch::{PatchEffect, encode_spans};
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use ringhold_request::client_request::ClientRequestId;
-use ringhold_store::collection::Collection;
 use ringhold_store::collection::{Kind, is_valid_packed};
 use ringhold_store::compression::Damaged;
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_BYTES, KIND_MAX, ValueRef};
@@ -389,19 +388,6 @@ impl Writer {
                 large.chunks().for_each(|chunk| out.extend_from_slice(chunk));
             }
         }
-    }
-
-    #[cold]
-    fn put_trees(&mut self, namespace: NamespaceId, put: &Put<'_>, trees: &Collection) {
-        let (key, version, base) = (put.key, put.version, Base::Empty(put.deadlines));
-        let contents = trees.view(UnixTime(0)).contents();
-        self.collection(&CollectionEffect {
-            namespace,
-            key,
-            version,
-            base,
-            delta: contents.delta(),
-        });
     }
 
     fn deadlines(&mut self, deadlines: Deadlines) {

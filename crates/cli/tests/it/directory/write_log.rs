@@ -109,6 +109,34 @@ fn node_whose_disk_takes_no_new_log_serves_from_the_old_files() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn rename_of_a_large_list_needs_memory_for_one_copy_and_survives_a_kill() {
+    const LIST_KIB: u64 = 64 << 10;
+    let host = Host::new();
+    let node = host.start(&[], "");
+    assert_eq!(host.request("CONFIG SET maxmemory 256mb"), "+OK");
+    let kib = |field| node.status(field).trim_end_matches("kB").trim().parse::<u64>().unwrap();
+    let push =
+        r#"EVAL "for i = 1, 256 do redis.call('RPUSH', KEYS[1], ARGV[1]) end return 1" 1 list"#;
+    for _ in 0..LIST_KIB / 1024 {
+        assert_eq!(host.request(&format!("{push} {}", "e".repeat(4096))), 1);
+    }
+    assert_eq!(host.request("SET marker is-filled"), "+OK");
+    host.await_logged("is-filled");
+
+    fs::write(format!("/proc/{}/clear_refs", node.id()), "5").unwrap();
+    let before = kib("VmRSS");
+    assert_eq!(host.request("RENAME list renamed-list"), "+OK");
+    host.await_logged("renamed-list");
+    let growth = kib("VmHWM").saturating_sub(before);
+    assert!(growth < LIST_KIB * 3 / 2, "{growth} KiB");
+    drop(node);
+
+    let _node = host.start(&[], "");
+    assert_eq!(host.request("LLEN renamed-list"), 16_384);
+}
+
 #[test]
 fn cache_has_no_log_unless_it_asks_for_one() {
     let host = Host::new();

@@ -3,14 +3,18 @@
 use std::borrow::Cow;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
-use ringhold_store::collection::{Delta, Kind, exported};
+use ringhold_store::collection::{Collection, Delta, DeltaWriter, Kind, exported};
 use ringhold_store::entry::{Change, ChangeValue, ValueRef};
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
+use ringhold_types::time::UnixTime;
 
-use super::{CREATE, EDIT, Writer, bytes, deadlines, version};
+use super::{CREATE, EDIT, Put, Writer, bytes, deadlines, version};
 use crate::shard::content_types::ContentTypes;
+
+/// A whole collection is encoded in pieces of about this many bytes.
+const PIECE_LEN: usize = 32 * 1024;
 
 /// A delta and the entry that it produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +63,39 @@ impl Writer {
 
     /// Appends the creation or edit of a collection.
     pub fn collection(&mut self, effect: &CollectionEffect<'_>) {
+        self.collection_head(effect);
+        encode_bytes(effect.delta.bytes(), &mut self.buffer.bytes);
+    }
+
+    /// Writes a whole collection. It may fill most of the memory, so there is no room for a delta
+    /// with all elements beside the change itself.
+    #[cold]
+    pub(super) fn put_trees(&mut self, namespace: NamespaceId, put: &Put<'_>, trees: &Collection) {
+        let mut piece = DeltaWriter::new(trees.kind());
+        self.collection_head(&CollectionEffect {
+            namespace,
+            key: put.key,
+            version: put.version,
+            base: Base::Empty(put.deadlines),
+            delta: piece.delta(),
+        });
+        let out = &mut self.buffer.bytes;
+        let start = out.len();
+        for stored in trees.view(UnixTime(0)).iter() {
+            piece.put(stored.element());
+            if piece.delta().bytes().len() >= PIECE_LEN {
+                out.extend_from_slice(piece.delta().bytes());
+                piece = DeltaWriter::new(trees.kind());
+            }
+        }
+        out.extend_from_slice(piece.delta().bytes());
+        let len = (out.len() - start) as u64;
+        out.splice(start..start, len.to_bytes());
+    }
+
+    /// Writes all of `effect` but the bytes of its delta.
+    #[inline]
+    fn collection_head(&mut self, effect: &CollectionEffect<'_>) {
         self.begin(if let Base::Empty(_) = effect.base { CREATE } else { EDIT }, effect.namespace);
         encode_bytes(effect.key, &mut self.buffer.bytes);
         effect.version.encode(&mut self.buffer.bytes);
@@ -67,7 +104,6 @@ impl Writer {
             Base::Version(previous) => previous.encode(&mut self.buffer.bytes),
         }
         (effect.delta.kind() as u8).encode(&mut self.buffer.bytes);
-        encode_bytes(effect.delta.bytes(), &mut self.buffer.bytes);
     }
 }
 
