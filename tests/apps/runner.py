@@ -63,7 +63,7 @@ def run(name: str, node: AppNode, before_request: Callable[[range], None] = lamb
 
 def run_with_kill(name: str, nodes: list[AppNode]) -> str:
     """Runs a scenario once to find the node with most of its keys, and again to kill that node."""
-    # The keys are positions in bytes, because the number of reads differs between runs.
+    # Samples are indexed by the bytes sent so far, because the number of reads differs between runs.
     samples: dict[int, dict[AppNode, int]] = {}
 
     def take_sample(read: range) -> None:

@@ -76,6 +76,10 @@ pub(crate) struct Progress {
     pub(crate) files_len: u64,
     /// The last sync point that is on the disk.
     pub(crate) synced: u64,
+    /// See [`LogRecord::joined`].
+    pub(crate) joined: u64,
+    /// Whether the rewrite of an entry keeps the later points from counting as synced.
+    pub(crate) is_rewriting: bool,
     /// The point up to which the writer must sync at once.
     pub(crate) requested: u64,
     /// The point that the transactions in this log need to become stable.
@@ -224,7 +228,8 @@ impl LogProgress {
             return None;
         }
         let record = view.map.write_log(view.me);
-        let is_late = self.state.backlog_len() > 0 && is_overdue(progress.unsynced_since, now);
+        let has_unsynced = self.state.backlog_len() > 0 || progress.is_rewriting;
+        let is_late = has_unsynced && is_overdue(progress.unsynced_since, now);
         let is_stuck = progress.error.is_some() || is_late && progress.is_disk_slow(now);
         let is_unconfirmed = is_overdue(progress.unconfirmed_since, now);
         let write_time = progress.writing_since.map_or(Duration::ZERO, |since| now.since(since));
@@ -326,7 +331,7 @@ impl Progress {
         } else if view.map.write_log(view.me).is_some_and(is_shown) {
             return None;
         } else {
-            LogChange::Report { status, synced: self.synced, wanted }
+            LogChange::Report { status, synced: self.synced, joined: self.joined, wanted }
         };
         if self.sent.is_some_and(|(sent, at)| sent == change && now.since(at) < RESEND_INTERVAL) {
             return None;

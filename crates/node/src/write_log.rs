@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`ringhold_shard::write_log`] | Encodes the changes to logged entries |
 //! | [`writer`] | Decides when they are synced, and when a new file replaces the old ones |
+//! | `sections` | Places the marks at which a replay may end |
 //! | [`mod@file`] | The container: checksummed blocks, of which the last may be torn |
 //! | [`outline`] | Verifies the files, and finds where a replay must end |
 //! | [`replay`] | Loads slots from them |
@@ -15,4 +16,5 @@ pub mod file;
 pub mod fuzzing;
 pub mod outline;
 pub mod replay;
+mod sections;
 pub mod writer;

@@ -239,7 +239,7 @@ fn protected_entries_wait_for_a_silent_member_only_if_no_restarted_node_has_logg
         fixture.apply(Command::EnableVersion6);
         for by in all {
             let status = if by == member(3) { LogStatus::Current } else { status };
-            let change = LogChange::Report { status, synced: 1, wanted: 0 };
+            let change = LogChange::Report { status, synced: 1, joined: 0, wanted: 0 };
             fixture.apply(Command::WriteLog { by, change });
             fixture
                 .apply(Command::Snapshot { by, change: SnapshotChange::Set { is_saving: true } });

@@ -86,7 +86,8 @@ impl Map {
     }
 
     /// Returns whether the primary of some slot holds back writes, because no replica logs them.
-    pub(super) fn has_unlogged_slots(&self) -> bool {
+    #[must_use]
+    pub fn has_unlogged_slots(&self) -> bool {
         self.configs().any(|(config, _)| config.primary.is_some() && self.is_unlogged(config))
     }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use ringhold_types::id::{MapIdx, Member};
 
+use super::colocation::Round;
 use super::reserves::{Cause, Reserve};
 use super::{Map, SlotConfig};
 use crate::codec::{encoded_enum, encoded_struct};
@@ -54,13 +55,15 @@ pub struct LogRecord {
     pub status: LogStatus,
     /// The last sync point that the member has reported as synced.
     pub synced: u64,
+    /// The log cannot end just before this point, because it has joined earlier sections to it.
+    pub joined: u64,
     /// The last stable point that it has synced.
     pub confirmed: u64,
     pub finding: Finding,
     /// The Unix time at which a replay of the files that its successor has found would end.
     pub written_ms: u64,
 }
-encoded_struct!(LogRecord { status, synced, confirmed, finding, written_ms });
+encoded_struct!(LogRecord { status, synced, joined, confirmed, finding, written_ms });
 
 impl LogRecord {
     /// Returns a key that sorts the better log first. The log of a member that has failed before
@@ -77,7 +80,7 @@ impl LogRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogChange {
     /// Reports the member's own log, and the point that it needs to become stable.
-    Report { status: LogStatus, synced: u64, wanted: u64 },
+    Report { status: LogStatus, synced: u64, joined: u64, wanted: u64 },
     /// Asks all members to sync up to `point`.
     Want { point: u64 },
     /// Lets the other replicas go first, because of what the predecessor `saved` has left.
@@ -86,7 +89,7 @@ pub enum LogChange {
     Release { as_of: MapIdx },
 }
 encoded_enum!(LogChange, "log change" {
-    1 => Report { status, synced, wanted },
+    1 => Report { status, synced, joined, wanted },
     2 => Want { point },
     3 => Defer { saved, finding, written_ms },
     4 => Release { as_of },
@@ -99,8 +102,10 @@ pub(super) struct WriteLogs {
     /// The live members that log, and the dead ones that an in-sync set still lists.
     records: BTreeMap<Member, LogRecord>,
     pub(super) reserves: Vec<Reserve>,
+    /// The sweep that must be repeated, because the logs may lack its deletions.
+    pub(super) unlogged_sweep: Option<Round>,
 }
-encoded_struct!(WriteLogs { wanted, stable, records, reserves });
+encoded_struct!(WriteLogs { wanted, stable, records, reserves, unlogged_sweep });
 
 impl Map {
     /// Returns the record of `member`, or `None` if it has reported no write log.
@@ -199,6 +204,10 @@ impl Map {
             && self.write_log(member).is_some_and(|record| record.status == LogStatus::Current)
     }
 
+    pub(super) fn has_unlogged_sweep(&self) -> bool {
+        self.version_6.as_ref().is_some_and(|it| it.write_logs.unlogged_sweep.is_some())
+    }
+
     /// Returns the logs that a stable point waits for.
     fn needed_logs(&self) -> impl Iterator<Item = (Member, LogRecord)> {
         let records = self.version_6.iter().flat_map(|it| &it.write_logs.records);
@@ -211,14 +220,15 @@ impl Map {
         let is_alive = self.is_alive(by);
         let Some(logs) = self.write_logs_mut().filter(|_| is_alive) else { return };
         match change {
-            LogChange::Report { status, synced, wanted } => {
+            LogChange::Report { status, synced, joined, wanted } => {
                 let record = logs.records.entry(by).or_default();
                 // A report that was overtaken by a later one must not vouch for the log again.
                 if synced >= record.synced {
                     record.status = status;
                     record.synced = synced;
                 }
-                logs.wanted = logs.wanted.max(wanted);
+                record.joined = record.joined.max(joined);
+                logs.wanted = logs.wanted.max(wanted).max(joined);
                 self.advance_stable_point(by);
             }
             LogChange::Want { point } => logs.wanted = logs.wanted.max(point),
@@ -242,7 +252,10 @@ impl Map {
         let needed = Vec::from_iter(self.needed_logs());
         let mut stable = self.stable_sync_point();
         if needed.iter().any(|(member, _)| *member == reporter) {
-            stable = stable.max(needed.iter().map(|(_, it)| it.synced).min().unwrap_or(0));
+            let synced = needed.iter().map(|(_, log)| log.synced).min().unwrap_or(0);
+            if needed.iter().all(|(_, log)| log.joined <= synced) {
+                stable = stable.max(synced);
+            }
         } else if needed.is_empty() {
             stable = stable.max(self.write_log(reporter).map_or(0, |it| it.synced));
         }
@@ -250,7 +263,9 @@ impl Map {
         let Some(logs) = self.write_logs_mut() else { return };
         logs.stable = stable;
         for member in members {
-            if let Some(record) = logs.records.get_mut(&member) {
+            if let Some(record) = logs.records.get_mut(&member)
+                && record.joined <= stable
+            {
                 record.confirmed = record.synced.min(stable);
             }
         }
@@ -280,7 +295,7 @@ impl Map {
         }
     }
 
-    fn write_logs_mut(&mut self) -> Option<&mut WriteLogs> {
+    pub(super) fn write_logs_mut(&mut self) -> Option<&mut WriteLogs> {
         Some(&mut self.version_6_mut()?.write_logs)
     }
 }

@@ -21,6 +21,7 @@ const WORK_UNIT_LEN: u64 = 1024;
 
 /// Scans a slot from a fragment on, and returns where it continues.
 type Visit<'a> = &'a mut dyn FnMut(&mut ShardState, Slot, u32) -> Result<Option<u32>, Obstacle>;
+type MayWrite = fn(&ShardState, Slot, Now) -> Result<(), Admission>;
 
 #[derive(Debug, Default)]
 pub(super) struct Walk {
@@ -84,10 +85,16 @@ impl Walk {
         visit: Visit<'_>,
     ) -> Result<bool, Obstacle> {
         let mut work = 0;
+        // The map aborts a copy beside failed logs, and repeats a sweep.
+        let may_write: MayWrite = if ctx.view.map.has_unlogged_slots() {
+            ShardState::may_write_unlogged
+        } else {
+            ShardState::may_write
+        };
         while work < WORK_MAX {
             let Some(mut cursor) = self.open.pop_front() else { return Ok(false) };
             let (before, shard) = (cursor.stage, &mut *ctx.shard_of(cursor.slot));
-            work += 1 + cursor.advance(shard, namespace, ctx.now, visit)?;
+            work += 1 + cursor.advance(shard, namespace, ctx.now, may_write, visit)?;
             ctx.shards.flush(shard, ctx.now);
             match cursor.stage {
                 Stage::Done => self.done.insert(cursor.slot),
@@ -110,6 +117,7 @@ impl Cursor {
         shard: &mut ShardState,
         namespace: NamespaceId,
         now: Now,
+        may_write: MayWrite,
         visit: Visit<'_>,
     ) -> Result<u64, Obstacle> {
         let (slot, mut work) = (self.slot, 0);
@@ -120,7 +128,7 @@ impl Cursor {
         if let Stage::Scanning(fragment) = self.stage {
             let count = shard.store().slot_stats(namespace, slot).entries;
             // A copy waits too, because no hot-key lease may outlast the move.
-            if let (Err(admission), 1..) = (shard.may_write(slot, now), count) {
+            if let (Err(admission), 1..) = (may_write(shard, slot, now), count) {
                 if admission == Admission::Wait {
                     shard.recall(slot, now);
                 }

@@ -21,6 +21,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::file::{Encoder, Generations, Mark, Origin};
+use super::sections::{Piece, Tail};
 use crate::log_progress::Contents;
 use crate::snapshot::file::SavedNamespace;
 use crate::state::{BatchContext, NodeState};
@@ -84,6 +85,7 @@ struct File {
 /// What an append achieves.
 #[derive(Debug, Default)]
 struct Flush {
+    /// That of its last mark.
     point: u64,
     ended_at: Instant,
     backlog_len: u64,
@@ -108,6 +110,9 @@ pub struct LogWriter {
     earlier_len: u64,
     job: Option<Job>,
     flush: Flush,
+    tail: Tail,
+    /// The next shard whose rewrites are written before a point ends.
+    rewritten_idx: usize,
     /// The bytes that a scan may go through before the next append.
     scan_share_len: u64,
     retry_at: Instant,
@@ -189,7 +194,10 @@ impl LogWriter {
         match self.job.take().expect("a job has run") {
             Job::Append { .. } => {
                 let Flush { point, ended_at, backlog_len, waived } = mem::take(&mut self.flush);
-                progress.unsynced_since = Some(ended_at);
+                progress.is_rewriting = self.tail.is_open;
+                if !self.tail.is_open {
+                    progress.unsynced_since = Some(ended_at);
+                }
                 node.write_log.state.remove_backlog(backlog_len);
                 self.scan_share_len = backlog_len / 2;
                 self.synced = point;
@@ -219,12 +227,17 @@ impl LogWriter {
         }
         let is_requested = self.publish(ctx.node);
         let is_periodic = is_requested || state.point() > 0 && ctx.now.instant >= self.sync_at;
+        let is_due = is_periodic || self.tail.is_open || view.map.wanted_sync_point() > self.synced;
         // A disk that is always busy must not defer the compaction.
         if self.file.base_point.is_none() && self.scan_share_len > 0 {
             self.scan(ctx);
-        } else if self.confirm_next_file(ctx) {
+        } else if !self.tail.is_open && self.confirm_next_file(ctx) {
             self.continue_in_next_file(view, confirmed, ctx);
-        } else if is_periodic || view.map.wanted_sync_point() > self.synced {
+        } else if is_due && self.rewritten_idx < ctx.shards.count() && !state.is_flush_due() {
+            if !ctx.shards.write(self.rewritten_idx).continue_rewrites() {
+                self.rewritten_idx += 1;
+            }
+        } else if is_due {
             self.collect(view, confirmed, ctx);
             let interval =
                 if self.unconfirmed.is_empty() { SYNC_INTERVAL } else { TRANSACTION_SYNC_INTERVAL };
@@ -267,6 +280,7 @@ impl LogWriter {
         progress.is_compacting = self.earlier_len > 0;
         progress.files_len = self.earlier_len + self.file.encoder.len;
         progress.synced = self.synced;
+        progress.joined = self.tail.joined;
         progress.unconfirmed_since = self.unconfirmed.front().map(|section| section.began_at);
         progress.is_lagging
             || progress.requested.max(self.file.base_point.unwrap_or(0)) > self.synced
@@ -290,24 +304,19 @@ impl LogWriter {
         let began_at = *ctx.node.write_log.lock().unsynced_since.get_or_insert(ended_at);
         let (point, sections) = take_sections(ctx);
         let backlog_len = sections.iter().map(|it| it.records.len() as u64).sum();
-        for section in sections.iter().filter(|it| it.has_transactions) {
-            self.transaction_point = section.point;
-            self.unconfirmed.push_back(Unconfirmed {
-                point: section.point,
-                began_at,
-                synced_at: None,
-            });
-        }
-        let waived = self.waive(confirmed, ctx.now.instant);
+        let has_changes = !sections.is_empty() || self.tail.is_open;
+        let pieces = self.tail.divide(sections, point, began_at);
+        let marked = self.note_marks(&pieces);
+        let waived = marked.map_or(self.waived, |_| self.waive(confirmed, ctx.now.instant));
+        self.rewritten_idx = 0;
         let offset = self.file.encoder.len;
-        let is_used =
-            offset > 0 || self.earlier_len > 0 || self.file.is_required || !sections.is_empty();
+        let is_used = offset > 0 || self.earlier_len > 0 || self.file.is_required || has_changes;
         if is_used && offset == 0 {
             self.encode_start(view);
         }
         let generations = if is_used { self.new_generations(view) } else { None };
         let has_news = generations.is_some() || self.has_new_namespaces || waived != self.waived;
-        if !is_used || offset > 0 && sections.is_empty() && !has_news {
+        if !is_used || offset > 0 && !has_changes && !has_news {
             self.synced = point;
             let progress = &mut *ctx.node.write_log.lock();
             progress.unsynced_since = Some(ended_at);
@@ -318,10 +327,24 @@ impl LogWriter {
         let wall_ms = ctx.node.clock.wall(ctx.now).unix().0;
         let map_idx = ctx.node.write_log.lock().map_idx;
         let last = Mark { point, has_transactions: false, waived, clock_us, wall_ms, map_idx };
-        self.encode(sections, generations, last);
-        self.flush = Flush { point, ended_at, backlog_len, waived };
+        self.encode(pieces, generations, last);
+        self.flush = Flush { point: marked.unwrap_or(self.synced), ended_at, backlog_len, waived };
         let parts = mem::take(&mut self.file.encoder.parts);
         self.job = Some(Job::Append { number: self.file.number, offset, parts });
+    }
+
+    /// Notes the sections with transactions, and returns the point of the last mark.
+    fn note_marks(&mut self, pieces: &[Piece]) -> Option<u64> {
+        let mut last = None;
+        for piece in pieces {
+            let Piece::Mark { point, transactions_since } = *piece else { continue };
+            last = Some(point);
+            if let Some(began_at) = transactions_since {
+                self.transaction_point = point;
+                self.unconfirmed.push_back(Unconfirmed { point, began_at, synced_at: None });
+            }
+        }
+        last
     }
 
     /// Returns the point up to which transactions count without a confirmation.
@@ -352,29 +375,33 @@ impl LogWriter {
         Some(Generations::of(&view.map)).filter(|it| Some(it) != self.generations.as_ref())
     }
 
-    /// Encodes `sections` with a mark for each point, up to `last`.
-    fn encode(&mut self, sections: Vec<Section>, generations: Option<Generations>, last: Mark) {
+    /// Encodes `pieces`, whose marks are like `last`.
+    fn encode(&mut self, mut pieces: Vec<Piece>, generations: Option<Generations>, last: Mark) {
         let encoder = &mut self.file.encoder;
         if mem::take(&mut self.has_new_namespaces) {
             encoder.namespaces(&self.namespaces);
         }
-        let mut has_transactions = false;
-        let mut sections = sections.into_iter().peekable();
-        while let Some(Section { point, has_transactions: has_own, records }) = sections.next() {
-            has_transactions |= has_own;
-            if !records.is_empty() {
-                encoder.records(records);
+        let append = |encoder: &mut Encoder, piece| match piece {
+            Piece::Records(records) => encoder.records(records),
+            Piece::Mark { point, transactions_since } => {
+                encoder.mark(&Mark {
+                    point,
+                    has_transactions: transactions_since.is_some(),
+                    ..last
+                });
             }
-            if point < last.point && sections.peek().is_none_or(|next| next.point > point) {
-                encoder.mark(&Mark { point, has_transactions, ..last });
-                has_transactions = false;
-            }
+        };
+        let last_mark = if self.tail.is_open { None } else { pieces.pop() };
+        for piece in pieces {
+            append(encoder, piece);
         }
         // The shards have cleared the slots of an old generation by the last point.
         if let Some(generations) = generations {
             encoder.generations(self.generations.insert(generations));
         }
-        encoder.mark(&Mark { has_transactions, ..last });
+        if let Some(piece) = last_mark {
+            append(encoder, piece);
+        }
     }
 
     /// Returns whether the next file is due by the present size of the entries. They can double

@@ -9,6 +9,7 @@
 
 mod base;
 mod record;
+mod rewrite;
 mod state;
 
 use std::collections::BTreeSet;
@@ -22,9 +23,8 @@ pub use record::Record;
 use record::RecordKind;
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::collection::Delta;
-use ringhold_store::entry::{Change, Eviction, Lookup, OldEntry};
+use ringhold_store::entry::{Change, ChangeValue, Eviction, Lookup, OldEntry};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::large::Patch;
 use ringhold_store::shard::{Shard, Target};
@@ -86,6 +86,9 @@ pub enum NewLifetime {
 pub struct Section {
     /// The point that ends it.
     pub point: u64,
+    /// The first point at which a replay may end after it. That is a later one if the section is
+    /// *partial*: it ends within the rewrite of an entry.
+    pub whole_from: u64,
     /// Whether a transaction across slots has advanced in it.
     pub has_transactions: bool,
     pub records: Vec<u8>,
@@ -112,8 +115,7 @@ pub(super) struct LogBuffer {
     last_slot: Option<Slot>,
     old: Option<OldEntry>,
     edit: Edit,
-    /// The keys that the end of the section writes whole, because no change describes them.
-    rewrites: BTreeSet<(NamespaceId, Slot, Box<[u8]>)>,
+    rewrites: rewrite::Rewrites,
     /// The slots whose last record of transactions was not empty.
     slots_with_transactions: BTreeSet<Slot>,
     undo: Option<Undo>,
@@ -157,7 +159,7 @@ impl LogBuffer {
             last_slot: None,
             old: None,
             edit: Edit::None,
-            rewrites: BTreeSet::new(),
+            rewrites: rewrite::Rewrites::default(),
             slots_with_transactions: BTreeSet::new(),
             undo: None,
             base: None,
@@ -230,13 +232,20 @@ impl LogBuffer {
                 }
                 false
             }
-            Change::Put { .. } => match (self.edit, old.and_then(|old| old.version)) {
-                (Edit::Announced, Some(previous)) => {
-                    self.edit = Edit::Due { previous, version };
-                    false
-                }
-                _ => true,
-            },
+            Change::Put { .. }
+                if let Edit::Announced = self.edit
+                    && let Some(previous) = old.and_then(|old| old.version) =>
+            {
+                self.edit = Edit::Due { previous, version };
+                false
+            }
+            Change::Put { key, value: ChangeValue::Collection(trees), .. }
+                if trees.charge() > self.state.flush_len() =>
+            {
+                self.replace_later(namespace, slot, key);
+                false
+            }
+            Change::Put { .. } => true,
             Change::Touch { key, .. } if old.is_none() => {
                 self.rewrite(namespace, slot, key);
                 false
@@ -293,9 +302,7 @@ impl LogBuffer {
         if let Lookup::Hit(entry) = store.peek(ns, key, key_hash, UnixTime(0))
             && self.covers(ns, entry.deadlines().lifetime())
         {
-            // The edits up to the end of the section must find no entry.
-            self.write_deletion(ns, key_hash.slot, key);
-            self.rewrite(ns, key_hash.slot, key);
+            self.replace_later(ns, key_hash.slot, key);
         }
     }
 
@@ -317,8 +324,17 @@ impl LogBuffer {
         bytes.truncate(len);
     }
 
+    fn replace_later(&mut self, namespace: NamespaceId, slot: Slot, key: &[u8]) {
+        // The edits up to the rewrite must find no entry.
+        self.write_deletion(namespace, slot, key);
+        self.rewrite(namespace, slot, key);
+    }
+
     fn rewrite(&mut self, namespace: NamespaceId, slot: Slot, key: &[u8]) {
-        self.rewrites.insert((namespace, slot, key.into()));
+        if self.loading.contains(slot) {
+            return;
+        }
+        self.rewrites.insert(namespace, slot, key);
         self.state.note_growth();
         self.state.raise_point(1);
     }
@@ -379,13 +395,15 @@ impl LogBuffer {
         }
     }
 
-    fn close_section(&mut self, has_transactions: bool) {
+    fn close_section(&mut self, has_transactions: bool, next_point: u64) {
         let records = mem::take(self.open.bytes_mut());
         self.state.add_backlog(records.len() as u64);
         self.state.remove_backlog(mem::take(&mut self.counted_len) as u64);
         self.count_at_len = 0;
-        if has_transactions || !records.is_empty() {
-            self.closed.push(Section { point: self.point, has_transactions, records });
+        let point = self.point;
+        let whole_from = if self.rewrites.is_empty() { point } else { next_point };
+        if has_transactions || !records.is_empty() || whole_from > point {
+            self.closed.push(Section { point, whole_from, has_transactions, records });
         }
         if self.state.has_gap.load(Relaxed) {
             let len: usize = self.closed.drain(..).map(|it| it.records.len()).sum();
@@ -462,30 +480,14 @@ impl ShardState {
     fn end_section(&mut self, next_point: u64) {
         assert!(self.log.participation.is_none(), "no transaction is in two sections");
         if self.log.write_log.scope != Scope::Off {
-            self.write_rewrites();
+            self.continue_rewrites();
             let has_transactions = mem::take(&mut self.log.intents.has_changed);
             if has_transactions {
                 self.write_transactions();
             }
-            self.log.write_log.close_section(has_transactions);
+            self.log.write_log.close_section(has_transactions, next_point);
         }
         self.log.write_log.point = next_point;
-    }
-
-    fn write_rewrites(&mut self) {
-        let buffer = &mut self.log.write_log;
-        for (namespace, slot, key) in mem::take(&mut buffer.rewrites) {
-            let at = KeyHash { slot, hash: self.log.seed.hash(&key) };
-            if let Lookup::Hit(entry) = self.store.peek(namespace, &key, at, UnixTime(0))
-                && buffer.covers(namespace, entry.deadlines().lifetime())
-            {
-                mark("log.rewritten");
-                buffer.write(RecordKind::Change, slot, |it, types| {
-                    it.entry(namespace, &entry, types);
-                });
-                buffer.base.iter_mut().for_each(|cursor| cursor.forget(namespace, slot, &key));
-            }
-        }
     }
 
     /// Logs the intents and decisions that are open. Most begin and end within one section.

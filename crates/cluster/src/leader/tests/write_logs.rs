@@ -9,7 +9,7 @@ fn node_with_the_only_current_log_leaves_only_with_a_snapshot() {
         let mut fixture = Fixture::of(2);
         let all @ [leaving, staying] = [FIRST_MEMBER, member(2)];
         let report = |by, status| {
-            let change = LogChange::Report { status, synced: 1, wanted: 0 };
+            let change = LogChange::Report { status, synced: 1, joined: 0, wanted: 0 };
             Command::WriteLog { by, change }
         };
         fixture.settle(&all);

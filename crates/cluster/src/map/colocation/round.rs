@@ -149,6 +149,7 @@ impl Map {
             && self.slot(Slot::home_of(namespace)).primary.is_some()
             && self.configs().all(is_stable)
             && !self.has_unlogged_slots()
+            && !self.has_unlogged_sweep()
     }
 
     pub(super) fn begin_round(
@@ -210,6 +211,29 @@ impl Map {
 
     /// Advances the round after all commands of a log entry.
     pub(in crate::map) fn settle_round(&mut self) {
+        self.settle_phase();
+        self.settle_sweep();
+    }
+
+    /// A sweep does not wait for logs that have failed, because the commands on all keys would wait
+    /// too. It is repeated once the logs work, and whenever a slot may have returned from them.
+    fn settle_sweep(&mut self) {
+        let has_changed = || self.configs().any(|(config, _)| config.ver == self.idx);
+        if self.has_unlogged_sweep() && (!self.has_unlogged_slots() || has_changed()) {
+            let phase_id = self.idx;
+            let due = self.write_logs_mut().and_then(|logs| logs.unlogged_sweep.take());
+            self.set_round(due.map(|round| Round { phase_id, ..round }));
+        }
+        let sweep = self.colocations().round.as_ref().filter(|round| round.phase == Phase::Sweep);
+        if sweep.is_some() && self.has_unlogged_slots() && !self.has_unlogged_sweep() {
+            let sweep = sweep.cloned();
+            if let Some(logs) = self.write_logs_mut() {
+                logs.unlogged_sweep = sweep;
+            }
+        }
+    }
+
+    fn settle_phase(&mut self) {
         let Some(round) = self.colocations().round.as_ref().filter(|it| it.phase != Phase::Sweep)
         else {
             return;

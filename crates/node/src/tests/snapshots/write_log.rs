@@ -1,6 +1,7 @@
 //! Writing the log of a standalone node, and replaying it in another process.
 
 mod cover;
+mod rewrites;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;

@@ -4,27 +4,17 @@
 //! A replay ignores the edit of an entry that the scan has yet to reach. A large collection is
 //! written empty, and its elements follow in chunks.
 
-use ringhold_cluster::testing::coverage::mark;
-use ringhold_store::collection::{Chunk, DeltaWriter};
-use ringhold_store::entry::Lookup;
-use ringhold_store::hash::KeyHash;
-use ringhold_store::shard::Target;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
 
+use super::rewrite::{DueEntry, VISIT_LEN};
 use super::{RecordKind, Scope};
 use crate::shard::ShardState;
-use crate::shard::effect::{Base, CollectionEffect};
 
 /// Bytes of entries that one step goes through while it holds the shard's lock.
 pub const SCAN_STEP_LEN: usize = 32 * 1024;
-/// The bytes that a visit to a slot counts as, even if it is empty.
-const VISIT_LEN: usize = 64;
 /// Number of entries between two hints about the size of a table.
 const HINT_INTERVAL: usize = 32;
-/// The id of the scan in a collection. Those of transfers are lower.
-const CURSOR_ID: u32 = u32::MAX;
 
 /// The rest of a scan.
 #[derive(Debug)]
@@ -33,22 +23,13 @@ pub(super) struct Cursor {
     tables: Vec<(NamespaceId, Slot)>,
     /// Where that one continues, or `None` once only its large collections are left.
     fragment: Option<u32>,
-    chunked: Vec<Chunked>,
-}
-
-/// A large collection of the current table that has yet to be written whole.
-#[derive(Debug)]
-struct Chunked {
-    key: Box<[u8]>,
-    has_begun: bool,
+    chunked: Vec<DueEntry>,
 }
 
 impl Cursor {
-    /// Notes that the entry of `key` has been written whole, so that no chunk may follow.
+    /// Leaves the entry of `key` to its rewrite.
     pub(super) fn forget(&mut self, namespace: NamespaceId, slot: Slot, key: &[u8]) {
-        if self.tables.last() == Some(&(namespace, slot)) {
-            self.chunked.retain(|it| *it.key != *key);
-        }
+        self.chunked.retain(|entry| !entry.is(namespace, slot, key));
     }
 }
 
@@ -65,6 +46,7 @@ impl ShardState {
                 .extend(self.store.used_slots(namespace, Slot::MIN).map(|slot| (namespace, slot)));
         }
         self.log.write_log.base = Some(Cursor { tables, fragment: Some(0), chunked: Vec::new() });
+        self.log.write_log.rewrites.restart();
         let has_attempts = self.open_attempts().next().is_some();
         self.log.intents.has_changed |= has_attempts;
     }
@@ -79,9 +61,10 @@ impl ShardState {
         {
             len += VISIT_LEN;
             if let Some(collection) = cursor.chunked.last_mut() {
-                match self.write_chunk(namespace, slot, collection) {
-                    Some(chunk_len) => len += chunk_len,
-                    None => drop(cursor.chunked.pop()),
+                let (part_len, has_more) = self.write_part(RecordKind::Base, collection);
+                len += part_len;
+                if !has_more {
+                    cursor.chunked.pop();
                 }
             } else if cursor.fragment.is_some() {
                 len += self.write_entries(namespace, slot, &mut cursor);
@@ -104,13 +87,14 @@ impl ShardState {
         cursor.fragment =
             self.store.scan_range(namespace, slot, fragments, SCAN_STEP_LEN, |entry| {
                 len += entry.key().len() + entry.stored_len().min(SCAN_STEP_LEN);
-                if !buffer.covers(namespace, entry.deadlines().lifetime()) {
+                let rewritten = buffer.rewrites.current.as_ref();
+                if !buffer.covers(namespace, entry.deadlines().lifetime())
+                    || rewritten.is_some_and(|due| due.is(namespace, slot, entry.key()))
+                {
                     return;
                 }
                 if entry.trees().is_some() && entry.stored_len() >= SCAN_STEP_LEN {
-                    return cursor
-                        .chunked
-                        .push(Chunked { key: entry.key().into(), has_begun: false });
+                    return cursor.chunked.push(DueEntry::new(namespace, slot, entry.key()));
                 }
                 buffer
                     .write(RecordKind::Base, slot, |it, types| it.entry(namespace, &entry, types));
@@ -120,42 +104,5 @@ impl ShardState {
                 count += 1;
             });
         len
-    }
-
-    /// Writes the next part of a collection and returns its length, or `None` if there is no more.
-    fn write_chunk(
-        &mut self,
-        namespace: NamespaceId,
-        slot: Slot,
-        Chunked { key, has_begun }: &mut Chunked,
-    ) -> Option<usize> {
-        let key_hash = KeyHash { slot, hash: self.log.seed.hash(key) };
-        let target = Target { ns: namespace, key, key_hash, now: UnixTime(0) };
-        let Lookup::Hit(entry) = self.store.peek(namespace, key, key_hash, target.now) else {
-            return None;
-        };
-        let (version, deadlines) = (entry.version(), entry.deadlines());
-        let buffer = &mut self.log.write_log;
-        if !buffer.covers(namespace, deadlines.lifetime()) {
-            return None;
-        }
-        // An entry of another form has been logged whole by the write that made it.
-        let kind = entry.trees()?.kind();
-        let chunk = match std::mem::replace(has_begun, true) {
-            true => self.store.next_collection_chunk(target, CURSOR_ID, SCAN_STEP_LEN),
-            false => Chunk::Lost,
-        };
-        let (base, elements) = match chunk {
-            Chunk::Done => return None,
-            Chunk::Lost => {
-                mark("log.chunked");
-                self.store.begin_collection_transfer(target, CURSOR_ID);
-                (Base::Empty(deadlines), DeltaWriter::new(kind))
-            }
-            Chunk::Elements(elements) => (Base::Version(version), elements),
-        };
-        let effect = CollectionEffect { namespace, key, version, base, delta: elements.delta() };
-        buffer.write(RecordKind::Base, slot, |it, _| it.collection(&effect));
-        Some(effect.delta.bytes().len())
     }
 }

@@ -82,7 +82,11 @@ impl LogState {
     /// Returns whether the backlog should be written before its time.
     #[must_use]
     pub fn is_flush_due(&self) -> bool {
-        self.backlog_len() > self.backlog_len_max() / FLUSH_DIVISOR
+        self.backlog_len() > self.flush_len()
+    }
+
+    pub(super) fn flush_len(&self) -> u64 {
+        self.backlog_len_max() / FLUSH_DIVISOR
     }
 
     pub fn add_backlog(&self, len: u64) {

@@ -49,6 +49,7 @@ const MINIMUMS: &[Minimum] = &[
     minimum("log.command-held", 80),
     minimum("log.compaction", 50),
     minimum("log.cut", 20),
+    minimum("log.joined", 10),
     minimum("log.replayed", 80),
     minimum("log.rewritten", 80),
     minimum("log.several-files", 5),

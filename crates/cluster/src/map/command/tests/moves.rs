@@ -61,22 +61,45 @@ fn each_phase_needs_its_own_vote_of_every_member() {
     );
 }
 
+fn report(status: LogStatus) -> Command {
+    let change = LogChange::Report { status, synced: 1, joined: 0, wanted: 0 };
+    Command::WriteLog { by: member(1), change }
+}
+
+fn sweep_all(log: &mut Log) -> Option<Phase> {
+    log.colocate(ColocationChange::Swept { phase_id: log.phase_id(), slots: Slot::all().collect() })
+}
+
 #[test]
 fn no_round_holds_keys_while_a_slot_has_no_current_log() {
     let mut log = Log::moving();
-    let report = |status| Command::WriteLog {
-        by: member(1),
-        change: LogChange::Report { status, synced: 1, wanted: 0 },
-    };
     log.apply(Command::EnableVersion6);
     log.apply(report(LogStatus::Stalled));
-    let swept = ColocationChange::Swept { phase_id: log.phase_id(), slots: Slot::all().collect() };
-    assert_eq!(log.colocate(swept), None);
+    assert_eq!(sweep_all(&mut log), None);
     assert_eq!(log.map.switch_count(NamespaceId::DEFAULT), 0);
     assert!(!log.map.may_move_keys(NamespaceId::DEFAULT));
 
     log.apply(report(LogStatus::Current));
+    assert!(!log.map.may_move_keys(NamespaceId::DEFAULT), "the sweep is repeated first");
+    assert_eq!(sweep_all(&mut log), None);
     assert!(log.map.may_move_keys(NamespaceId::DEFAULT));
+}
+
+#[test]
+fn sweep_beside_failed_logs_is_repeated_when_a_slot_changes() {
+    let mut log = Log::of(2);
+    log.begin_move();
+    log.apply(Command::EnableVersion6);
+    log.apply(report(LogStatus::Stalled));
+    let first = log.map.colocations().round.clone().unwrap();
+    assert_eq!(sweep_all(&mut log), None);
+
+    log.start_transfer();
+    let again = log.map.colocations().round.clone().unwrap();
+    assert!(again.phase_id > first.phase_id && again.unswept == first.unswept);
+    assert_eq!(sweep_all(&mut log), None);
+    log.apply(report(LogStatus::Current));
+    assert_eq!(log.map.colocations().round.as_ref().unwrap().unswept, first.unswept);
 }
 
 #[test]

@@ -4,7 +4,13 @@ use super::*;
 use crate::map::write_logs::{Finding, LogChange, LogStatus};
 
 fn report(map: &mut Map, by: Member, status: LogStatus, synced: u64) {
-    apply(map, Command::WriteLog { by, change: LogChange::Report { status, synced, wanted: 0 } });
+    apply(
+        map,
+        Command::WriteLog {
+            by,
+            change: LogChange::Report { status, synced, joined: 0, wanted: 0 },
+        },
+    );
 }
 
 /// Returns a primary and a backup that have both synced point 1.
@@ -48,6 +54,22 @@ fn point_is_stable_once_every_current_log_has_it() {
     report(&mut map, b, LogStatus::Stalled, 3);
     report(&mut map, a, LogStatus::Current, 6);
     assert_eq!([a, b].map(|it| map.write_log(it).unwrap().confirmed), [6, 3]);
+}
+
+#[test]
+fn no_log_is_confirmed_within_the_sections_that_one_has_joined() {
+    let confirmed = |map: &Map, member| map.write_log(member).unwrap().confirmed;
+    for (status, expected) in [(LogStatus::Current, [1, 1]), (LogStatus::Stalled, [1, 7])] {
+        let (mut map, a, b) = logging_pair();
+        let change = LogChange::Report { status, synced: 9, joined: 9, wanted: 0 };
+        apply(&mut map, Command::WriteLog { by: a, change });
+        report(&mut map, b, LogStatus::Current, 7);
+        assert_eq!([confirmed(&map, a), confirmed(&map, b)], expected);
+
+        assert_eq!(map.wanted_sync_point(), 9);
+        report(&mut map, b, LogStatus::Current, 9);
+        assert_eq!([confirmed(&map, a), confirmed(&map, b)], [9, 9]);
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl Pair {
     /// Lets the backup sync and report the wanted point.
     fn confirm(&mut self) {
         let synced = self.map.wanted_sync_point();
-        let change = LogChange::Report { status: LogStatus::Current, synced, wanted: 0 };
+        let change = LogChange::Report { status: LogStatus::Current, synced, joined: 0, wanted: 0 };
         commit(&mut self.map, Command::WriteLog { by: self.backup, change });
     }
 
@@ -128,7 +128,7 @@ fn files_of_an_older_process_are_tried_when_a_later_one_has_left_none() {
     let (by, name) = (view_of(&map).me, NodeName::new("b").unwrap());
     let batch = |map: &Map| Batch { slots: map.slots().collect(), as_of: map.idx };
     let report = |by, status| {
-        let change = LogChange::Report { status, synced: 9, wanted: 0 };
+        let change = LogChange::Report { status, synced: 9, joined: 0, wanted: 0 };
         Command::WriteLog { by, change }
     };
     let restart = |map: &mut Map, after: Member| {
