@@ -332,6 +332,7 @@ def main():
             for node in nodes:
                 subprocess.run(["docker", "logs", "--tail=20", node.name], check=False)
                 subprocess.run(["docker", "inspect", "--format={{json .State}}", node.name], check=False)
+                print(node.get("/v1/cluster/health"), flush=True)
             raise
         finally:
             is_done.set()

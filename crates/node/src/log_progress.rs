@@ -357,10 +357,12 @@ impl Progress {
             LogStatus::Behind
         } else if self.contents != Contents::Whole {
             LogStatus::Starting
-        } else if (self.is_late || self.stalled_since.is_some())
-            && (!view.is_standalone() || self.has_reserve)
-        {
+        } else if view.is_standalone() && !self.has_reserve {
+            LogStatus::Current
+        } else if self.stalled_since.is_some() {
             LogStatus::Stalled
+        } else if self.is_late {
+            LogStatus::Busy
         } else {
             LogStatus::Current
         }

@@ -466,6 +466,9 @@ impl Map {
             all.namespaces.remove(&namespace);
             all.round.take_if(|it| it.namespace == namespace);
         }
+        if let Some(logs) = self.write_logs_mut() {
+            logs.unlogged_sweep.take_if(|round| round.namespace == namespace);
+        }
     }
 
     fn colocations_mut(&mut self) -> Option<&mut Colocations> {

@@ -26,6 +26,8 @@ const WRITTEN_GAP_MS_MAX: u64 = 3000;
 pub enum LogStatus {
     /// All but the last second.
     Current,
+    /// The disk works, but the writer is late, as beside a long script or the rewrite of an entry.
+    Busy,
     /// The disk is slow or fails. No write has relied on another member's log for long.
     Stalled,
     /// Its first base is being written, or it has not reported. A complete file is whole even so.
@@ -34,7 +36,13 @@ pub enum LogStatus {
     /// It lacks older writes, so only an operator may let it be served in place of a better one.
     Behind,
 }
-encoded_enum!(LogStatus, "log status" { 1 => Current, 2 => Stalled, 3 => Behind, 4 => Starting });
+encoded_enum!(LogStatus, "log status" {
+    1 => Current,
+    2 => Stalled,
+    3 => Behind,
+    4 => Starting,
+    5 => Busy,
+});
 
 /// What the successor of a member has reported about its files, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,6 +146,20 @@ impl Map {
         point <= self.stable_sync_point() || self.needed_logs().next().is_none()
     }
 
+    /// Returns whether stable points wait for the busy logs, because some slot has no better one.
+    /// One command can keep all replicas of its slot busy.
+    #[must_use]
+    pub fn awaits_busy_logs(&self) -> bool {
+        let is_busy = |member: Member| {
+            self.write_log(member).is_some_and(|record| record.status == LogStatus::Busy)
+                && self.is_alive(member)
+        };
+        let is_left_to_them = |config: &SlotConfig| {
+            config.isr.iter().copied().any(is_busy) && self.is_unlogged(config)
+        };
+        self.members().any(is_busy) && self.configs().any(|(config, _)| is_left_to_them(config))
+    }
+
     /// Returns whether a live member other than `except` logs the slots of `config` promptly.
     #[must_use]
     pub fn has_current_log(&self, config: &SlotConfig, except: Member) -> bool {
@@ -211,8 +233,13 @@ impl Map {
     /// Returns the logs that a stable point waits for.
     fn needed_logs(&self) -> impl Iterator<Item = (Member, LogRecord)> {
         let records = self.version_6.iter().flat_map(|it| &it.write_logs.records);
+        let awaits_busy = self.awaits_busy_logs();
+        let is_needed = move |member: Member, record: &LogRecord| {
+            record.status == LogStatus::Busy && awaits_busy && self.is_alive(member)
+                || self.logs_promptly(member)
+        };
         records
-            .filter(|(member, _)| self.logs_promptly(**member) && !self.holds_no_slots(**member))
+            .filter(move |(member, log)| is_needed(**member, log) && !self.holds_no_slots(**member))
             .map(|(member, record)| (*member, *record))
     }
 

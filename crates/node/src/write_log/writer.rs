@@ -35,6 +35,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
 /// may split a transaction. Otherwise its writes would wait for as long as that lasts.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while the cluster waits for a busy log, which may have gigabytes to rewrite.
+const BUSY_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shorter file is not compacted, in bytes.
 pub const COMPACTION_LEN_MIN: u64 = 64 << 20;
 /// Nor is one below the memory in use divided by this, because the scan passes cached entries too.
@@ -124,6 +126,8 @@ pub struct LogWriter {
     waived: u64,
     /// The confirmed point, if the cluster has been stuck at it for too long.
     stuck_at: Option<u64>,
+    /// When the cluster last waited for a busy log.
+    busy_at: Instant,
     /// Those that the log has, and the last map that they were compared with.
     generations: Option<Generations>,
     compared_at: MapIdx,
@@ -307,7 +311,7 @@ impl LogWriter {
         let has_changes = !sections.is_empty() || self.tail.is_open;
         let pieces = self.tail.divide(sections, point, began_at);
         let marked = self.note_marks(&pieces);
-        let waived = marked.map_or(self.waived, |_| self.waive(confirmed, ctx.now.instant));
+        let waived = marked.map_or(self.waived, |_| self.waive(view, confirmed, ctx.now.instant));
         self.rewritten_idx = 0;
         let offset = self.file.encoder.len;
         let is_used = offset > 0 || self.earlier_len > 0 || self.file.is_required || has_changes;
@@ -348,9 +352,15 @@ impl LogWriter {
     }
 
     /// Returns the point up to which transactions count without a confirmation.
-    fn waive(&mut self, confirmed: u64, now: Instant) -> u64 {
+    fn waive(&mut self, view: &View, confirmed: u64, now: Instant) -> u64 {
+        if view.map.awaits_busy_logs() {
+            self.busy_at = now;
+        }
         let synced_at = self.unconfirmed.front().and_then(|section| section.synced_at);
-        let is_expired = synced_at.is_some_and(|at| now.since(at) >= CONFIRMATION_TIMEOUT);
+        let is_expired = synced_at.is_some_and(|at| {
+            now.since(at.max(self.busy_at)) >= CONFIRMATION_TIMEOUT
+                || now.since(at) >= BUSY_CONFIRMATION_TIMEOUT
+        });
         let is_stuck = self.stuck_at == Some(confirmed) || is_expired;
         self.stuck_at = is_stuck.then_some(confirmed);
         if !is_stuck {

@@ -261,7 +261,10 @@ impl Client {
             near_cache.tick(now, &mut self.conn_next, out);
         }
         let Some(current) = &mut self.current else {
-            if now >= self.next_at && (self.role != Role::Probe || self.conditions.needs_probes()) {
+            let is_needed = self.role != Role::Probe || self.conditions.needs_probes();
+            let gives_way =
+                self.has_collections() && self.conditions.pipelines.borrow().is_timing();
+            if now >= self.next_at && is_needed && !gives_way {
                 self.begin(now, out);
             }
             return;

@@ -75,6 +75,8 @@ const LINK_DELAY: Duration = Duration::from_millis(20);
 const ROUND_TRIPS_MAX: u32 = 6;
 /// The same with full isolation. A read that fails both validations then runs with locks.
 const ORDERED_ROUND_TRIPS_MAX: u32 = 10;
+/// The pipelines that `cluster-far` times alone. The cluster forms during the first of each shape.
+const UNDISTURBED_COUNT: usize = 2 * CLIENTS as usize * Shape::ALL.len();
 /// A run creates many times as many completion records as a node may have left at its end.
 const RECORDS_MAX: usize = 1000;
 
@@ -101,6 +103,9 @@ pub(super) struct Observations {
     /// The shortest time that each shape has taken on each node.
     durations: BTreeMap<(Shape, HostId), Duration>,
     round_trip: Duration,
+    /// How many more are timed before the scripts on collections begin. Those lock whole slots, and
+    /// a pipeline that yields to them starts again.
+    undisturbed_count: usize,
     /// Time that the clients add to their pauses, to make a run cheaper.
     pub(super) extra_pause: Duration,
     /// The longest time that a pipeline has taken on each node, and its start.
@@ -108,6 +113,10 @@ pub(super) struct Observations {
 }
 
 impl Observations {
+    pub(super) fn is_timing(&self) -> bool {
+        self.undisturbed_count > 0
+    }
+
     /// Dates a wrong reply that a client has seen in the step that has just run.
     pub(super) fn after_step(&mut self, now: Moment) {
         if self.wrong_reply.is_some() {
@@ -133,7 +142,9 @@ pub(super) fn slow_links(world: &mut World, mix: &Mix, conditions: &Conditions) 
         }
     }
     conditions.is_far.set(true);
-    conditions.pipelines.borrow_mut().round_trip = 2 * (LINK_DELAY + mix.world.network.delay_max);
+    let seen = &mut *conditions.pipelines.borrow_mut();
+    seen.round_trip = 2 * (LINK_DELAY + mix.world.network.delay_max);
+    seen.undisturbed_count = UNDISTURBED_COUNT;
 }
 
 impl Cluster {

@@ -328,7 +328,7 @@ fn persistence(call: &Call<'_, '_>, lines: &mut Lines) {
         Some(LogStatus::Starting) => "starting",
         // A lone node does not report a stall to the map.
         Some(LogStatus::Current) if !log.is_stalled => "current",
-        Some(LogStatus::Current | LogStatus::Stalled) => "stalled",
+        Some(LogStatus::Current | LogStatus::Busy | LogStatus::Stalled) => "stalled",
         Some(LogStatus::Behind) => "behind",
     };
     lines.add("write_log_status", status);

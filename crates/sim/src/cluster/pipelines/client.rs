@@ -157,6 +157,7 @@ impl Client {
             if let Some(shape) = sent.shape {
                 let shortest = seen.durations.entry((shape, self.host)).or_insert(took);
                 *shortest = took.min(*shortest);
+                seen.undisturbed_count = seen.undisturbed_count.saturating_sub(1);
             }
             self.pause(State::Idle, now.after(seen.extra_pause), out);
         }

@@ -86,6 +86,17 @@ fn no_round_holds_keys_while_a_slot_has_no_current_log() {
 }
 
 #[test]
+fn sweep_of_a_deleted_namespace_is_not_repeated() {
+    let mut log = Log::moving();
+    log.apply(Command::EnableVersion6);
+    log.apply(report(LogStatus::Stalled));
+    log.map.drop_colocation(NamespaceId::DEFAULT);
+    log.apply(report(LogStatus::Current));
+    assert_eq!(log.map.colocations().round, None);
+    assert!(log.map.may_move_keys(NamespaceId::DEFAULT));
+}
+
+#[test]
 fn sweep_beside_failed_logs_is_repeated_when_a_slot_changes() {
     let mut log = Log::of(2);
     log.begin_move();

@@ -73,6 +73,19 @@ fn no_log_is_confirmed_within_the_sections_that_one_has_joined() {
 }
 
 #[test]
+fn busy_logs_hold_the_stable_point_once_a_slot_has_no_other() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Busy, 1);
+    report(&mut map, b, LogStatus::Current, 3);
+    assert!(map.is_stable(3) && !map.awaits_busy_logs());
+
+    report(&mut map, b, LogStatus::Busy, 5);
+    assert!(!map.is_stable(4) && map.awaits_busy_logs());
+    report(&mut map, a, LogStatus::Current, 6);
+    assert!(map.is_stable(6));
+}
+
+#[test]
 fn overtaken_report_does_not_vouch_for_a_log() {
     let (mut map, _, b) = logging_pair();
     report(&mut map, b, LogStatus::Behind, 3);
