@@ -113,8 +113,9 @@ pub struct LogWriter {
     job: Option<Job>,
     flush: Flush,
     tail: Tail,
-    /// The next shard whose rewrites are written before a point ends.
+    /// The shard that is rewriting entries for the next append, and the bytes of all so far.
     rewritten_idx: usize,
+    rewritten_len: u64,
     /// The bytes that a scan may go through before the next append.
     scan_share_len: u64,
     retry_at: Instant,
@@ -237,11 +238,10 @@ impl LogWriter {
             self.scan(ctx);
         } else if !self.tail.is_open && self.confirm_next_file(ctx) {
             self.continue_in_next_file(view, confirmed, ctx);
-        } else if is_due && self.rewritten_idx < ctx.shards.count() && !state.is_flush_due() {
-            if !ctx.shards.write(self.rewritten_idx).continue_rewrites() {
-                self.rewritten_idx += 1;
-            }
         } else if is_due {
+            if self.rewrite(ctx) {
+                return WriterStep::Again;
+            }
             self.collect(view, confirmed, ctx);
             let interval =
                 if self.unconfirmed.is_empty() { SYNC_INTERVAL } else { TRANSACTION_SYNC_INTERVAL };
@@ -302,6 +302,19 @@ impl LogWriter {
         }
     }
 
+    /// Takes a step of the shards' rewrites, and returns whether another should precede the append.
+    /// They have a share of their own, or a disk that is always busy would never finish them.
+    fn rewrite(&mut self, BatchContext { shards, node, .. }: BatchContext<'_>) -> bool {
+        while self.rewritten_idx < shards.count() {
+            if let Some(len) = shards.write(self.rewritten_idx).continue_rewrites() {
+                self.rewritten_len += len as u64;
+                return self.rewritten_len < node.write_log.state.flush_len();
+            }
+            self.rewritten_idx += 1;
+        }
+        false
+    }
+
     /// Ends a sync point, and prepares the append of the records before it.
     fn collect(&mut self, view: &View, confirmed: u64, ctx: BatchContext<'_>) {
         let ended_at = ctx.now.instant;
@@ -313,6 +326,7 @@ impl LogWriter {
         let marked = self.note_marks(&pieces);
         let waived = marked.map_or(self.waived, |_| self.waive(view, confirmed, ctx.now.instant));
         self.rewritten_idx = 0;
+        self.rewritten_len = 0;
         let offset = self.file.encoder.len;
         let is_used = offset > 0 || self.earlier_len > 0 || self.file.is_required || has_changes;
         if is_used && offset == 0 {

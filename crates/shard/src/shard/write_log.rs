@@ -480,7 +480,10 @@ impl ShardState {
     fn end_section(&mut self, next_point: u64) {
         assert!(self.log.participation.is_none(), "no transaction is in two sections");
         if self.log.write_log.scope != Scope::Off {
-            self.continue_rewrites();
+            // One entry can be long, and all shards come here at once.
+            if !self.log.write_log.state.is_backlog_full() {
+                self.continue_rewrites();
+            }
             let has_transactions = mem::take(&mut self.log.intents.has_changed);
             if has_transactions {
                 self.write_transactions();

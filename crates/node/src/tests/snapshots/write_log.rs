@@ -92,6 +92,14 @@ impl Logged {
         self.sync();
     }
 
+    /// Returns the first of `reads` that gets another reply after a crash.
+    fn first_difference<'r>(&mut self, reads: &'r str) -> Option<&'r str> {
+        let mut recovered = self.recovered();
+        reads
+            .split("; ")
+            .find(|read| outputs(&mut recovered, read) != outputs(&mut self.world, read))
+    }
+
     fn recovered(&self) -> World {
         recover(&Vec::from_iter(self.files.values().map(Vec::as_slice)), 0)
     }
@@ -153,9 +161,7 @@ fn every_sync_is_recovered_exactly_beside_compactions() {
                 while log.writer.synced() < point {
                     assert!(log.step());
                 }
-                let is_equal =
-                    outputs(&mut log.recovered(), &reads) == outputs(&mut log.world, &reads);
-                assert!(is_equal, "seed {seed}, round {round}");
+                assert_eq!(log.first_difference(&reads), None, "seed {seed}, round {round}");
             }
         }
         compactions += log.compactions;

@@ -71,9 +71,9 @@ impl Rewrites {
 }
 
 impl ShardState {
-    /// Writes about [`SCAN_STEP_LEN`] bytes of the entries that are due, and returns whether any
-    /// are left.
-    pub fn continue_rewrites(&mut self) -> bool {
+    /// Writes about [`SCAN_STEP_LEN`] bytes of the entries that are due, and returns their
+    /// number. Returns `None` once none is left.
+    pub fn continue_rewrites(&mut self) -> Option<usize> {
         let mut len = 0;
         while len < SCAN_STEP_LEN
             && let Some(mut entry) = self.take_rewrite()
@@ -84,7 +84,7 @@ impl ShardState {
                 self.log.write_log.rewrites.current = Some(entry);
             }
         }
-        !self.log.write_log.rewrites.is_empty()
+        if self.log.write_log.rewrites.is_empty() { None } else { Some(len) }
     }
 
     fn take_rewrite(&mut self) -> Option<DueEntry> {

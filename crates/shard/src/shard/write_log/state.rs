@@ -85,8 +85,15 @@ impl LogState {
         self.backlog_len() > self.flush_len()
     }
 
-    pub(super) fn flush_len(&self) -> u64 {
+    /// Returns the bytes that are worth an append of their own.
+    #[must_use]
+    pub fn flush_len(&self) -> u64 {
         self.backlog_len_max() / FLUSH_DIVISOR
+    }
+
+    #[inline]
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog_len() > self.backlog_len_max()
     }
 
     pub fn add_backlog(&self, len: u64) {
@@ -118,7 +125,7 @@ impl LogState {
     #[must_use]
     pub fn brake(&self) -> Brake {
         match Self::BRAKES[usize::from(self.brake.load(Relaxed)) % Self::BRAKES.len()] {
-            Brake::OnBacklog if self.backlog_len() > self.backlog_len_max() => Brake::Wait,
+            Brake::OnBacklog if self.is_backlog_full() => Brake::Wait,
             Brake::Off | Brake::OnBacklog => Brake::Off,
             brake @ (Brake::Wait | Brake::Refuse) => brake,
         }

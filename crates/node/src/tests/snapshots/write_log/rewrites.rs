@@ -12,10 +12,14 @@ fn with_collections(count: usize) -> Logged {
     log
 }
 
-/// Runs one step of a writer that appends early, and returns the bytes that it holds.
+/// Runs one step of a writer that appends early and holds no write, as on a backup. Returns the
+/// bytes of its backlog.
 fn small_step(log: &mut Logged) -> Option<u64> {
-    log.world.node.write_log.state.set_limits(4 * FLUSH_LEN, Brake::Off);
-    log.step().then(|| log.world.node.write_log.state.backlog_len())
+    let state = Arc::clone(&log.world.node.write_log.state);
+    state.set_limits(4 * FLUSH_LEN, Brake::Off);
+    let has_more = log.step();
+    state.set_limits(4 * FLUSH_LEN, Brake::Off);
+    has_more.then(|| state.backlog_len())
 }
 
 #[test]
@@ -37,10 +41,10 @@ fn entries_are_not_copied_at_once() {
         log.world.replies(commands);
         log.pass_period();
         let held_len = std::iter::from_fn(|| small_step(&mut log)).max().unwrap();
-        assert!(held_len < 3 * FLUSH_LEN, "{held_len} bytes for {commands:.40}");
+        assert!(held_len < 6 * FLUSH_LEN, "{held_len} bytes for {commands:.40}");
 
         let reads = format!("{READS}; LRANGE other 0 -1; {}", strings("GET k#"));
-        assert!(outputs(&mut log.recovered(), &reads) == outputs(&mut log.world, &reads));
+        assert_eq!(log.first_difference(&reads), None);
     }
 }
 
@@ -79,6 +83,24 @@ fn writes_wait_for_a_long_rewrite() {
 }
 
 #[test]
+fn disk_that_never_catches_up_does_not_defer_a_rewrite() {
+    let mut log = with_collections(500);
+    log.world.replies("RENAME {t}l other");
+    let point = log.world.node.write_log.request_sync();
+    let write = format!("SET k {}", "v".repeat(30_000));
+    for _ in 0..100 {
+        for _ in 0..10 {
+            log.world.replies(&write);
+        }
+        small_step(&mut log);
+        if log.writer.synced() >= point {
+            return assert_eq!(log.recovered().replies("LLEN other"), ":500\r\n");
+        }
+    }
+    panic!("the rewrite has not ended");
+}
+
+#[test]
 fn rewrites_beside_edits_and_compactions_are_recovered_exactly() {
     const REWRITES: [&str; 4] = [
         "RENAME {t}# {t}away; RENAME {t}away {t}#",
@@ -111,9 +133,7 @@ fn rewrites_beside_edits_and_compactions_are_recovered_exactly() {
                 while log.writer.synced() < point {
                     small_step(&mut log).unwrap();
                 }
-                let is_equal =
-                    outputs(&mut log.recovered(), &reads) == outputs(&mut log.world, &reads);
-                assert!(is_equal, "seed {seed}, round {round}");
+                assert_eq!(log.first_difference(&reads), None, "seed {seed}, round {round}");
             }
         }
     }
