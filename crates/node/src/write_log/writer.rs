@@ -30,6 +30,8 @@ use crate::state::{BatchContext, NodeState};
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// The same after a transaction across slots, whose confirmation takes several round trips.
 const TRANSACTION_SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between two attempts at a mark, while a shard awaits the commit of a large copy.
+const MARK_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause after a write that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A cluster that confirms no sync point for this long, as without a quorum, gets a log that
@@ -120,6 +122,8 @@ pub struct LogWriter {
     scan_share_len: u64,
     retry_at: Instant,
     sync_at: Instant,
+    /// The earliest next attempt to end an open tail.
+    mark_at: Instant,
     synced: u64,
     unconfirmed: VecDeque<Unconfirmed>,
     /// The last section with transactions.
@@ -232,7 +236,11 @@ impl LogWriter {
         }
         let is_requested = self.publish(ctx.node);
         let is_periodic = is_requested || state.point() > 0 && ctx.now.instant >= self.sync_at;
-        let is_due = is_periodic || self.tail.is_open || view.map.wanted_sync_point() > self.synced;
+        let is_due = if self.tail.is_open {
+            ctx.now.instant >= self.mark_at
+        } else {
+            is_periodic || view.map.wanted_sync_point() > self.synced
+        };
         // A disk that is always busy must not defer the compaction.
         if self.file.base_point.is_none() && self.scan_share_len > 0 {
             self.scan(ctx);
@@ -253,6 +261,8 @@ impl LogWriter {
             self.collect(view, confirmed, ctx);
         } else if self.file.base_point.is_none() {
             self.scan(ctx);
+        } else if self.tail.is_open {
+            return WriterStep::Wait(Some(self.mark_at));
         } else {
             return WriterStep::Wait((state.point() > 0).then_some(self.sync_at));
         }
@@ -325,7 +335,10 @@ impl LogWriter {
         let pieces = self.tail.divide(sections, point, began_at);
         let marked = self.note_marks(&pieces);
         let waived = marked.map_or(self.waived, |_| self.waive(view, confirmed, ctx.now.instant));
-        self.rewritten_idx = 0;
+        let is_rewritten = mem::take(&mut self.rewritten_idx) == ctx.shards.count();
+        if is_rewritten && self.tail.is_open {
+            self.mark_at = ended_at.after(MARK_INTERVAL);
+        }
         self.rewritten_len = 0;
         let offset = self.file.encoder.len;
         let is_used = offset > 0 || self.earlier_len > 0 || self.file.is_required || has_changes;

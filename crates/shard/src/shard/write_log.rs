@@ -87,7 +87,7 @@ pub struct Section {
     /// The point that ends it.
     pub point: u64,
     /// The first point at which a replay may end after it. That is a later one if the section is
-    /// *partial*: it ends within the rewrite of an entry.
+    /// *partial*: it ends within the rewrite of an entry, or the commit of a large copy.
     pub whole_from: u64,
     /// Whether a transaction across slots has advanced in it.
     pub has_transactions: bool,
@@ -395,13 +395,12 @@ impl LogBuffer {
         }
     }
 
-    fn close_section(&mut self, has_transactions: bool, next_point: u64) {
+    fn close_section(&mut self, has_transactions: bool, whole_from: u64) {
         let records = mem::take(self.open.bytes_mut());
         self.state.add_backlog(records.len() as u64);
         self.state.remove_backlog(mem::take(&mut self.counted_len) as u64);
         self.count_at_len = 0;
         let point = self.point;
-        let whole_from = if self.rewrites.is_empty() { point } else { next_point };
         if has_transactions || !records.is_empty() || whole_from > point {
             self.closed.push(Section { point, whole_from, has_transactions, records });
         }
@@ -484,11 +483,16 @@ impl ShardState {
             if !self.log.write_log.state.is_backlog_full() {
                 self.continue_rewrites();
             }
-            let has_transactions = mem::take(&mut self.log.intents.has_changed);
+            // An intent would need the contents of its copy. No replay ends before it is resolved.
+            let is_copying = self.log.intents.has_changed
+                && self.named_copies_len() > self.log.write_log.state.flush_len();
+            let has_transactions = !is_copying && mem::take(&mut self.log.intents.has_changed);
             if has_transactions {
                 self.write_transactions();
             }
-            self.log.write_log.close_section(has_transactions, next_point);
+            let is_partial = is_copying || !self.log.write_log.rewrites.is_empty();
+            let whole_from = if is_partial { next_point } else { self.log.write_log.point };
+            self.log.write_log.close_section(has_transactions, whole_from);
         }
         self.log.write_log.point = next_point;
     }

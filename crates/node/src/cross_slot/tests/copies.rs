@@ -2,6 +2,7 @@
 
 use ringhold_cluster::codec::Encode;
 use ringhold_shard::intents::Transition;
+use ringhold_shard::write_log::{Brake, Scope, Section};
 
 use crate::cross_slot::tests::*;
 
@@ -96,4 +97,32 @@ fn saved_intent_has_the_contents_of_its_copy() {
         saved.to_bytes().len()
     };
     assert!((0..60).map(saved_len).max() > Some(COUNT * 500));
+}
+
+#[test]
+fn write_log_gets_no_intent_with_the_contents_of_its_copy() {
+    let mut fixture = with_list();
+    let log = Arc::clone(fixture.shards.log_state());
+    log.set_limits(400_000, Brake::Off);
+    fixture.shards.write(0).start_write_log(Scope::All, &fixture.world.node.content_types);
+    fixture.transaction(2, "RENAME {a}old new");
+    let mut sections = Vec::new();
+    for _ in 0..60 {
+        fixture.acknowledge();
+        let point = log.end_point();
+        for section in fixture.shards.write(0).take_sections(point) {
+            log.remove_backlog(section.records.len() as u64);
+            sections.push(section);
+        }
+    }
+    assert_eq!(holders(&fixture, "new"), [true; 2]);
+    let lens = Vec::from_iter(sections.iter().map(|section| section.records.len()));
+    assert!(lens.iter().all(|len| *len < 100_000), "{lens:?}");
+    assert!(lens.iter().sum::<usize>() > COUNT * 500, "{lens:?}");
+
+    // No replay may end between the intent and the last chunk.
+    let is_partial = |section: &Section| section.whole_from > section.point;
+    let mut runs = Vec::from_iter(sections.iter().map(is_partial));
+    runs.dedup();
+    assert_eq!(runs, [false, true, false]);
 }

@@ -107,6 +107,20 @@ impl ShardState {
         unshared.map(|(_, it)| it.charged_len).sum()
     }
 
+    /// Returns the bytes of the copies that [`Self::saved_transitions`] would put into intents.
+    pub(in crate::shard) fn named_copies_len(&self) -> u64 {
+        let is_named = |name: &Name| {
+            let Some(intent) = attempt_of(&name.key).and_then(|id| self.intent(name.slot, id))
+            else {
+                return false;
+            };
+            let argument = bulk(&name.key);
+            intent.writes.iter().any(|write| write.command.ends_with(&argument))
+        };
+        let named = self.log.staging.0.iter().filter(|(name, _)| is_named(name));
+        named.map(|(_, staged)| staged.charged_len).sum()
+    }
+
     /// Stores `intent` as that of attempt `id`, so that every replica can resolve it.
     pub fn prepare(&mut self, slot: Slot, id: AttemptId, intent: Intent, now: Now) {
         let mut transition = Transition::Prepare { id, intent };
