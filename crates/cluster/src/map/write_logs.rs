@@ -80,7 +80,13 @@ impl LogRecord {
         if without(Rule::LogRank) {
             return (LogStatus::Current, Reverse(0));
         }
-        (self.status, Reverse(self.confirmed))
+        (self.grade(), Reverse(self.confirmed))
+    }
+
+    /// Returns the status for a comparison. Why a log was late says nothing about what it has.
+    #[must_use]
+    pub fn grade(self) -> LogStatus {
+        if self.status == LogStatus::Busy { LogStatus::Stalled } else { self.status }
     }
 }
 
@@ -187,7 +193,7 @@ impl Map {
         let gap_ms = if own.status == LogStatus::Behind { 0 } else { WRITTEN_GAP_MS_MAX };
         let is_later = |other: LogRecord| {
             other.finding == Finding::OnlyLog
-                && other.status <= own.status
+                && other.grade() <= own.grade()
                 && other.written_ms > own.written_ms.saturating_add(gap_ms)
         };
         let mut returned = config.isr.iter().filter(|other| self.has_returned(**other));

@@ -120,8 +120,10 @@ impl Task {
                     self.writer.finish(result.map_err(|it| it.to_string()), node, boot_time());
                 }
                 WriterStep::Again => {}
-                WriterStep::Wait(_) if last_point.is_some() => return,
                 WriterStep::Wait(until) => wait = Some(until),
+            }
+            if wait.is_some() && last_point.is_some() && !self.writer.awaits_mark() {
+                return;
             }
             // The periodic review would do, but a command or a client may be waiting.
             if let Some(view) = node.latest_view.get()

@@ -158,6 +158,12 @@ impl LogWriter {
         self.synced
     }
 
+    /// Returns whether the last records do not count yet, although the writer may have to wait.
+    #[must_use]
+    pub fn awaits_mark(&self) -> bool {
+        self.tail.is_open
+    }
+
     /// Sets the names and settings that the log keeps for a [conversion](super::convert).
     pub fn set_namespaces(&mut self, namespaces: Vec<SavedNamespace>) {
         self.has_new_namespaces |= namespaces != self.namespaces;
@@ -536,11 +542,12 @@ impl LogWriter {
 }
 
 /// Ends a sync point. Returns it, and the sections up to there in the order of their points.
-fn take_sections(BatchContext { shards, node, .. }: BatchContext<'_>) -> (u64, Vec<Section>) {
+fn take_sections(BatchContext { shards, node, now }: BatchContext<'_>) -> (u64, Vec<Section>) {
     let point = node.write_log.state.end_point();
     let mut sections = Vec::new();
     for mut shard in shards.write_each() {
         sections.extend(shard.take_sections(point));
+        shard.time_copies(now.instant);
     }
     sections.sort_by_key(|section| section.point);
     (point, sections)

@@ -11,8 +11,8 @@ mod base;
 mod record;
 mod rewrite;
 mod state;
+mod transactions;
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,7 +21,6 @@ use std::sync::atomic::Ordering::Relaxed;
 pub use base::SCAN_STEP_LEN;
 pub use record::Record;
 use record::RecordKind;
-use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_store::collection::Delta;
 use ringhold_store::entry::{Change, ChangeValue, Eviction, Lookup, OldEntry};
@@ -116,8 +115,7 @@ pub(super) struct LogBuffer {
     old: Option<OldEntry>,
     edit: Edit,
     rewrites: rewrite::Rewrites,
-    /// The slots whose last record of transactions was not empty.
-    slots_with_transactions: BTreeSet<Slot>,
+    transactions: transactions::Transactions,
     undo: Option<Undo>,
     base: Option<base::Cursor>,
 }
@@ -160,7 +158,7 @@ impl LogBuffer {
             old: None,
             edit: Edit::None,
             rewrites: rewrite::Rewrites::default(),
-            slots_with_transactions: BTreeSet::new(),
+            transactions: transactions::Transactions::default(),
             undo: None,
             base: None,
         }
@@ -483,9 +481,7 @@ impl ShardState {
             if !self.log.write_log.state.is_backlog_full() {
                 self.continue_rewrites();
             }
-            // An intent would need the contents of its copy. No replay ends before it is resolved.
-            let is_copying = self.log.intents.has_changed
-                && self.named_copies_len() > self.log.write_log.state.flush_len();
+            let is_copying = self.awaits_copy();
             let has_transactions = !is_copying && mem::take(&mut self.log.intents.has_changed);
             if has_transactions {
                 self.write_transactions();
@@ -495,18 +491,6 @@ impl ShardState {
             self.log.write_log.close_section(has_transactions, whole_from);
         }
         self.log.write_log.point = next_point;
-    }
-
-    /// Logs the intents and decisions that are open. Most begin and end within one section.
-    fn write_transactions(&mut self) {
-        let open = BTreeSet::from_iter(self.open_attempts().map(|(_, slot, _)| slot));
-        let before = mem::replace(&mut self.log.write_log.slots_with_transactions, open.clone());
-        for &slot in open.union(&before) {
-            let transitions = Vec::from_iter(self.saved_transitions(slot)).to_bytes();
-            self.log.write_log.write(RecordKind::Transactions, slot, |writer, _| {
-                writer.bytes_mut().extend(transitions);
-            });
-        }
     }
 
     /// Follows a change of the entries of `namespace` that may be evicted.

@@ -99,8 +99,9 @@ fn saved_intent_has_the_contents_of_its_copy() {
     assert!((0..60).map(saved_len).max() > Some(COUNT * 500));
 }
 
-#[test]
-fn write_log_gets_no_intent_with_the_contents_of_its_copy() {
+/// Returns the sections of the primary's log for a rename across slots. After each step, the writer
+/// looks at the times in `looks_ms`.
+fn sections_of_rename(looks_ms: &[u64]) -> Vec<Section> {
     let mut fixture = with_list();
     let log = Arc::clone(fixture.shards.log_state());
     log.set_limits(400_000, Brake::Off);
@@ -109,20 +110,40 @@ fn write_log_gets_no_intent_with_the_contents_of_its_copy() {
     let mut sections = Vec::new();
     for _ in 0..60 {
         fixture.acknowledge();
-        let point = log.end_point();
-        for section in fixture.shards.write(0).take_sections(point) {
-            log.remove_backlog(section.records.len() as u64);
-            sections.push(section);
+        for &ms in looks_ms {
+            let point = log.end_point();
+            let mut shard = fixture.shards.write(0);
+            for section in shard.take_sections(point) {
+                log.remove_backlog(section.records.len() as u64);
+                sections.push(section);
+            }
+            shard.time_copies(now().instant.after(Duration::from_millis(ms)));
         }
     }
     assert_eq!(holders(&fixture, "new"), [true; 2]);
+    sections
+}
+
+fn is_partial(section: &Section) -> bool {
+    section.whole_from > section.point
+}
+
+#[test]
+fn write_log_gets_no_intent_with_the_contents_of_its_copy() {
+    let sections = sections_of_rename(&[0]);
     let lens = Vec::from_iter(sections.iter().map(|section| section.records.len()));
     assert!(lens.iter().all(|len| *len < 100_000), "{lens:?}");
     assert!(lens.iter().sum::<usize>() > COUNT * 500, "{lens:?}");
 
     // No replay may end between the intent and the last chunk.
-    let is_partial = |section: &Section| section.whole_from > section.point;
     let mut runs = Vec::from_iter(sections.iter().map(is_partial));
     runs.dedup();
     assert_eq!(runs, [false, true, false]);
+}
+
+#[test]
+fn write_log_gets_the_contents_of_a_copy_whose_commit_is_overdue() {
+    let sections = sections_of_rename(&[0, 3000, 3000]);
+    let whole = sections.iter().find(|section| section.records.len() > COUNT * 500).unwrap();
+    assert!(whole.has_transactions && !is_partial(whole));
 }

@@ -81,7 +81,7 @@ impl Node {
         if request.lacks_better_log(map) {
             out.cover("log.accepted");
             let is_better =
-                |member: &_| map.write_log(*member).is_some_and(|it| it.status < record.status);
+                |member: &_| map.write_log(*member).is_some_and(|it| it.grade() < record.grade());
             let lost = request.slots.iter().filter(|it| !map.slot(*it).isr.iter().any(is_better));
             lost.for_each(|slot| self.conditions.accepted_losses.borrow_mut().insert(slot));
         }

@@ -86,6 +86,16 @@ fn busy_logs_hold_the_stable_point_once_a_slot_has_no_other() {
 }
 
 #[test]
+fn busy_log_ranks_after_a_stalled_one_that_has_more() {
+    let (mut map, a, b) = logging_pair();
+    report(&mut map, a, LogStatus::Busy, 1);
+    report(&mut map, b, LogStatus::Current, 9);
+    report(&mut map, b, LogStatus::Stalled, 9);
+    let [busy, stalled] = [a, b].map(|member| map.write_log(member).unwrap().rank());
+    assert!(stalled < busy);
+}
+
+#[test]
 fn overtaken_report_does_not_vouch_for_a_log() {
     let (mut map, _, b) = logging_pair();
     report(&mut map, b, LogStatus::Behind, 3);
